@@ -50,7 +50,16 @@ def read_conditions(texts: Iterable[str]) -> dict[str, list[str]]:
     conditions: dict[str, list[str]] = {}
     for text in texts:
         attribute, _, values = map(str.strip, text.partition("="))
+        values = _with_plain_commas(values)
         if not attribute or attribute[-1] in "!<>" or values.startswith("=") or not as_list(values):
             raise InvalidValue(f"a condition is an attribute and its values, such as country=at,de; not {text!r}")
         conditions.setdefault(attribute, []).extend(as_list(values))
     return conditions
+
+
+def _with_plain_commas(values: str) -> str:
+    """Replaces the commas of Japanese and Chinese keyboards if the values between them are ASCII."""
+    plain = values.replace("\N{IDEOGRAPHIC COMMA}", ",").replace("\N{FULLWIDTH COMMA}", ",")
+    if all(word.isascii() for word in plain.split()):
+        return plain
+    return values  # a single Chinese or Japanese name can contain such commas

@@ -89,3 +89,17 @@ def test_stored_item_with_a_tab_survives_an_edit(superuser):
 def test_model_field(pasted):
     form = modelform_factory(Offer, fields=["mails"])({"mails": pasted("a@example.com", "b@example.com")})
     assert form.save().mails.get() == ["a@example.com", "b@example.com"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "values"),
+    [
+        ("41\N{FULLWIDTH COMMA}58", {"41", "58"}),
+        ("jp、kr、\N{IDEOGRAPHIC SPACE}tw", {"jp", "kr", "tw"}),
+        ("农、林、牧、渔业", {"农、林、牧、渔业"}),
+    ],
+)
+def test_full_width_commas_separate_only_the_ascii_values_of_a_condition(superuser, typed, values):
+    flag = Flag("new-checkout")
+    save(superuser, flag, {"Percent of visitors": "50", "Excluded visitors with": f"分类 = {typed}"}, state="some")
+    assert dict(flag.rollout.get().exclude_where) == {"分类": values}

@@ -71,3 +71,9 @@ def test_warns_of_rules_that_give_it_to_nobody():
     checkout.roll_out(variants={"blue": 1})
     assert "on for nobody yet" in dref("rollout", checkout.name).err
     assert dref("rollout", checkout.name, "--percent", "5").err == ""
+
+
+def test_full_width_comma_separates_the_values_of_a_condition():
+    checkout = Flag("new-checkout")
+    outcome = dref("rollout", checkout.name, "--percent", "50", "--exclude-where", "company=41\N{FULLWIDTH COMMA}58")
+    assert outcome.out == "on for 50 %, not with company 41 or 58\n"

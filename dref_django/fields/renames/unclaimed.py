@@ -75,9 +75,9 @@ class Unclaimed:
     @property
     def hint(self) -> str:
         if self.using is not None:
-            copy = "manage.py dref copy --from {} --to {} --once".format(*self.using)
+            copy = "manage.py dref copy --from {} --to {} --once".format(*map(shlex.quote, self.using))
             return f"If its using= has changed, change it back, or copy all refs of that backend: `{copy}`."
-        new = self.candidates[0] if len(self.candidates) == 1 else "NEW"
+        new = shlex.quote(self.candidates[0]) if len(self.candidates) == 1 else "NEW"
         choice = f" (NEW: {', '.join(self.candidates)})" if new == "NEW" else ""
         command = f"manage.py dref rename {shlex.quote(self.old)}"
         if self.group is not None:

@@ -19,7 +19,7 @@ from dref_django.logs.events import Event, Position, checksum
 from dref_django.logs.log import Log
 
 from .checkpoints import Checkpoint, Failure, Stored
-from .declared import label_of
+from .declared import command_for, label_of
 
 KEEP: Final = 1000
 """The size of a dead-letter log, in events. No event is added if that would remove one that is still unresolved."""
@@ -64,7 +64,8 @@ def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure)
     if before.aside and drive(second.backend, reading.info(second)).last.number + 1 >= min(before.aside).number + KEEP:
         raise Full(
             f"consumer {stored.label!r} has dead-lettered {KEEP} events since the oldest unresolved one. Run "
-            f"`manage.py dref consumers` with --retry or --discard {stored.label} first"
+            f"`{command_for(stored.log, '--retry', stored.label)}` or "
+            f"`{command_for(stored.log, '--discard', stored.label)}` first"
         )
     _, time, codec, data = event._record
     place = drive(second.backend, writing.append(second, *second.encode(StoredDeadLetter(failure, time, codec, data))))

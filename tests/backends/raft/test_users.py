@@ -97,6 +97,13 @@ def test_folder_that_a_worker_cannot_use_is_named_with_the_remedy(project: Path)
     assert f"chown -R USER {directory}" in said
 
 
+def test_remedy_quotes_a_folder_with_a_space(project: Path) -> None:
+    directory = project / "dref data"
+    directory.mkdir(mode=0o500)
+    said = as_worker(f"try:\n HostLock.take(Path({str(directory)!r}))\nexcept PermissionError as error:\n print(error)")
+    assert f"chown -R USER '{directory}'" in said
+
+
 def test_folder_that_a_worker_cannot_create_is_not_to_be_chowned(project: Path) -> None:
     (project / "code").mkdir(mode=0o555)
     directory = project / "code" / "dref-data"

@@ -80,3 +80,17 @@ def test_break_is_on_the_screen_of_a_phone(staff):
         staff.visit(LOCKS)
     box = staff.page.evaluate("document.querySelector('.deletelink').getBoundingClientRect().toJSON()")
     assert 0 < box["left"] < box["right"] <= 360
+
+
+def test_pages_are_mirrored_for_a_right_to_left_language(staff, settings):
+    def indents(side):
+        found = []
+        for path, selector in ((f"{REFS}flags/", ".dref tbody th a"), (RULES, ".dref .form-row .help > div")):
+            staff.visit(path)
+            edge = f"document.querySelector('%s').getBoundingClientRect().{side}"
+            found.append(abs(staff.page.evaluate(f"{edge % selector} - {edge % '.dref'}")))
+        return found
+
+    in_english = indents("left")
+    settings.LANGUAGE_CODE = "he"
+    assert indents("right") == pytest.approx(in_english, abs=1)

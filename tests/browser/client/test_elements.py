@@ -209,6 +209,15 @@ class TestChart:
         assert [text.split(",")[0] for text in read] == ["30", "20", "10", "10", "30", ""]
         assert chart.run(f"{CHART}.readout.localName") == "output"
 
+    def test_readout_is_on_the_side_where_the_title_ends(self, chart: Module) -> None:
+        self.put(chart, 10)
+        chart.run(f"{CHART}.draw()")
+        self.pressed(chart, "End")
+        for direction, side in (("ltr", "right"), ("rtl", "left")):
+            chart.run(f"document.dir = '{direction}'")
+            edge = f"getBoundingClientRect().{side}"
+            assert chart.run(f"{CHART}.readout.{edge}") == chart.run(f"{CHART}.host.{edge}")
+
     @pytest.mark.parametrize("event", ["new KeyboardEvent('keydown', { key: 'Escape' })", "new Event('blur')"])
     def test_what_was_let_go_stays_so_when_the_chart_is_drawn_anew(self, chart: Module, event: str) -> None:
         for value in (10, 20):

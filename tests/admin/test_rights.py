@@ -109,6 +109,15 @@ def test_owner_is_not_told_where_the_server_is(client_of, caplog):
     assert "cannot be reached" in caplog.text
 
 
+@override_settings(DREF_BACKEND={"BACKEND": "redis", "TIMEOUT": 0.3, "OPTIONS": {"URL": NOWHERE_REDIS}})
+@pytest.mark.parametrize("address", ["locks/", "elections/", "locks/break/?kind=lock&name=a&token=1"])
+def test_breaker_is_not_told_where_the_server_is(client_of, address, caplog):
+    page = client_of("breaker").get(ROOT + address)
+    assert page.status_code == 503
+    assert "cannot be reached" not in page.text
+    assert "cannot be reached" in caplog.text
+
+
 def test_health_tells_facts(served_backend: Backend, superuser: Client) -> None:
     text = superuser.get(f"{ROOT}health/").content.decode()
     assert "READY" in text

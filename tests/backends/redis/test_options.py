@@ -267,6 +267,16 @@ def test_name_of_a_sentinel_primary_keeps_its_capitals() -> None:
     assert server_of(URL="redis://me:secret@MyPrimary:1/2", SENTINELS=[("x", 1)]).service == "MyPrimary"
 
 
+@pytest.mark.parametrize(
+    "address",
+    ["sentinel://:secret@one:1", "redis://me:a@secret\n@one:1", "secret@one:1", ("sentinel://:secret@one", 1)],
+)
+def test_password_in_a_sentinels_address_is_masked(address):
+    server = server_of(URL="redis://shop/0", SENTINELS=[address, "two:2"])
+    assert "secret" not in f"{server.where} {server!r}"
+    assert server.sentinels == (("***@one", 1), ("two", 2))
+
+
 def test_cluster_has_several_seeds_from_urls_or_from_the_cache(settings):
     urls = ["redis://one:7000", "redis://two"]
     set_caches(settings, default={"BACKEND": DJANGO_REDIS, "LOCATION": urls})

@@ -1,11 +1,14 @@
 """A duration is spelt in one way, wherever it is given."""
 
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.test import override_settings
+from hypothesis import given
+from hypothesis import strategies as st
 
 from dref_django import DRef, InvalidValue, Lock, Presence
 from dref_django.backends import settings as conf
@@ -16,6 +19,7 @@ from dref_django.refs import catalog
 from dref_django.schedules.cron_line import read_line
 from dref_django.series.spans import span
 from dref_django.testing import ManualClock, isolate
+from tests.support.near_valid import altered_text, many_examples
 
 
 def ttl_after(write):
@@ -90,3 +94,20 @@ def test_capital_m_is_a_minute_only_where_it_was_one():
 def test_form_refuses_a_point_that_may_group_thousands():
     with pytest.raises(InvalidValue, match=r"two ways. For example: 500ms, 30s, 1h 30m"):
         PLACES["form"]("1.500 s")
+
+
+ERRORS = {
+    "form": InvalidValue,
+    "json": InvalidValue,
+    "shell": CommandError,
+    "ttl": InvalidValue,
+    "live": ImproperlyConfigured,
+    "backend": ImproperlyConfigured,
+}
+
+
+@many_examples
+@given(st.sampled_from(list(PLACES)), altered_text(*SPELLINGS, "90", "1 02:00:00", "P1DT2H"))
+def test_any_text_is_a_duration_or_is_refused(place, text):
+    with suppress(ERRORS.get(place, ValueError)):
+        PLACES[place](text)

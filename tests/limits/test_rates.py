@@ -3,8 +3,11 @@
 from datetime import timedelta
 
 import pytest
+from hypothesis import given
 
 from dref_django import Limit
+from dref_django.limits.rates import spelt, windows_of
+from tests.support.near_valid import altered_text, many_examples
 
 READ = {
     "5/m": ["5/min", "5/minute", "5 per minute", "5/60s", "5/60", "5 / Minute", "5r/m", "5 requests a minute", (5, 60)],
@@ -55,3 +58,14 @@ def test_what_is_unclear_is_refused_with_an_example(example):
 def test_wrong_declarations(arguments, options, said):
     with pytest.raises(ValueError, match=said):
         Limit(*arguments, **options)
+
+
+@many_examples
+@given(altered_text("5/m, 100/d", "1_000 requests per 1.5 hours", "5/1h30m", "10/300"))
+def test_any_rate_is_refused_or_can_be_written_and_read_again(rate):
+    try:
+        windows = windows_of([rate])
+    except ValueError:
+        return
+    assert all(window.period > 0 and window.limit >= 0 for window in windows)
+    assert windows_of(map(spelt, windows)) == windows

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from difflib import get_close_matches
 from typing import Any, Self, get_args, get_origin
 
@@ -163,7 +163,9 @@ def _read_part(path: str, type_: Any, data: Any) -> Any:
             has_fixed_length = origin is tuple and args[-1] is not Ellipsis
             types = args if has_fixed_length else [args[0]] * len(data)
             if len(types) == len(data):
-                return origin(_read_part(f"{path}[{place}]", types[place], item) for place, item in enumerate(data))
+                items = [_read_part(f"{path}[{place}]", types[place], item) for place, item in enumerate(data)]
+                with refusals_of(path):  # a set rejects an item that has no hash, such as Decimal("sNaN")
+                    return origin(items)
         raise
 
 
@@ -175,7 +177,8 @@ def _read_json_scalar(path: str, scalar: Scalar, data: Any) -> Any:
         return _read_scalar(path, scalar, data)
     if type(data) in (int, _Fraction):
         if scalar.kind is Decimal:
-            return Decimal(text)
+            with suppress(InvalidOperation):  # the exponent is too large
+                return Decimal(text)
         if scalar.kind is timedelta or (isinstance(scalar, Choice) and scalar.kind is not bool):
             return _read_scalar(path, scalar, text)
     cause = _("expected %(type)s, got %(text)s.") % {"type": title_of(scalar.kind), "text": text[:60]}

@@ -13,12 +13,15 @@ from django.core.management import call_command
 from django.core.validators import MaxValueValidator
 from django.utils import timezone, translation
 from django.utils.formats import get_format
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from dref_django import DRef, InvalidValue
 from dref_django.inputs.reader import read_json, read_text, refusals_of
 from dref_django.inputs.scalars import scalar_for
 from dref_django.testing import isolate
 from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
+from tests.support.near_valid import altered_text, many_examples
 
 
 @dataclass
@@ -239,3 +242,32 @@ def test_full_width_characters_are_read_as_their_plain_twins(type_, text, value)
 def test_validator_names_its_limit_as_a_duration_is_typed():
     with pytest.raises(InvalidValue, match=r"less than or equal to 30d\."), refusals_of("kept"):
         MaxValueValidator(timedelta(days=30))(timedelta(days=60))
+
+
+TYPED = {
+    int: "1,000",
+    float: "0.5",
+    bool: "yes",
+    str | None: '"Hello"',
+    Decimal: "49.90",
+    datetime: "2030-12-24 18:30+01:00",
+    Level: "2",
+    set[Decimal]: '[1, 4.50, "2"]',
+    list[date]: "2030-12-24\t12/25/2030",
+    tuple[time, timedelta]: '["18:30", 60]',
+    dict[Carrier, Point]: '{"UPS": {"x": "1"}}',
+    Site: '{"max_items": 5, "sale": {"price": 9.90}, "tags": ["a"]}',
+    Shipping: '{"type": "Shipping", "freeFrom": 5, "takes": "PT2H"}',
+    None: '{"a": [1, 1.5, null]}',
+}
+
+
+@many_examples
+@given(st.one_of([st.tuples(st.just(type_), altered_text(text)) for type_, text in TYPED.items()]))
+@example((Decimal, "1e" + "9" * 20))
+@example((set[Decimal], '["sNaN"]'))
+def test_any_text_is_read_or_is_an_invalid_value(typed):
+    for language in ("en", "de"):
+        for read in (read_text, read_json):
+            with translation.override(language), suppress(InvalidValue):
+                read("x", *typed)

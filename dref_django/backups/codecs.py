@@ -5,6 +5,8 @@ They are not converted: stored bytes name neither their type nor their codec, an
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from dref_django.backends import Backend
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Data
@@ -70,4 +72,6 @@ def _short_name(codec: str) -> str:
 
 def _is_history_of_integers(name: str, data: bytes) -> bool:
     records = get_codec("msgpack").decode(data) if name.endswith(HISTORY_SUFFIX) else None
-    return isinstance(records, list) and not any(isinstance(part, bytes) for record in records for part in record)
+    if not isinstance(records, list) or not all(isinstance(record, Iterable) for record in records):
+        return False
+    return not any(isinstance(part, bytes) for record in records for part in record)

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
+from hypothesis import example, given
 
 from dref_django import Counter, backends
 from dref_django.backends import Backend, Params
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
+from dref_django.backends.raft import options as raft_options
+from dref_django.backends.redis import options as redis_options
 from dref_django.backends.settings import imported
 from dref_django.core.process import lifecycle
+from tests.support.near_valid import altered_text, many_examples
 
 MEMORY = conf.SHORT_NAMES["memory"]
 
@@ -174,3 +179,30 @@ def test_dotted_path_in_a_setting_is_imported_or_refused_by_the_settings_name() 
     assert imported("DREF_HOOK", ' "builtins.print"\n') is imported("DREF_HOOK", print) is print
     with pytest.raises(ImproperlyConfigured, match=r"^DREF_HOOK: 'builtins\.prnt' cannot be imported"):
         imported("DREF_HOOK", "builtins.prnt")
+
+
+URLS = [
+    "memory://?timeout=2s&max_value_size=1000&codec=json",
+    "rediss://user:word@localhost:6379/1?key_prefix=shop&max_connections=5&ssl_cert_reqs=none",
+    "valkey://[::1]?cluster=true&db=0",
+    "unix:///redis.sock?db=1",
+    "postgres://user:word@localhost:5432/shop?pool_size=2",
+    "raft://localhost:8082,[::1]:8083/data?voters=3&role=voter&cluster=shop",
+    "raft://?data_dir=~/data",
+]
+
+
+@many_examples
+@given(altered_text(*URLS))
+@example("raft://?data_dir=~no-such-user")
+@example("raft://?data_dir=~%00")
+@example("raft://?data_dir=~/" + "x" * 400)
+@example("raft:///data?cluster=\udcff")
+def test_any_url_is_read_or_is_improperly_configured(url: str) -> None:
+    """No backend is created, so nothing connects."""
+    with suppress(ImproperlyConfigured):
+        path, params = conf.parse("default", url)
+        if path == conf.SHORT_NAMES["redis"]:
+            assert redis_options.read_options(params).server.where
+        elif path == conf.SHORT_NAMES["raft"]:
+            assert raft_options.read_options(params, {}).data_dir.is_absolute()

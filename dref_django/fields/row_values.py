@@ -4,9 +4,10 @@ A page, `str()` and `format()` ask these sources in turn, and the methods below 
 
 1. The instance: a value that was assigned, saved or prefetched (`row_state.py`).
 2. The list: what the rows of one query read together (`peers.py`).
-3. A read, if this process has stopped watching the value (`lone_rows.py`).
-4. The near cache, which watches the value from then on.
-5. During an outage: the last value that this process has seen, the mirrored column, or the default.
+3. The result of the row's own increment, if a query has loaded the row alone (`own_sums.py`).
+4. A read, if this process has stopped watching the value (`lone_rows.py`).
+5. The near cache, which watches the value from then on.
+6. During an outage: the last value that this process has seen, the mirrored column, or the default.
 
 `peek()` asks only the last two. `loaded` asks the first two, and then reads. In tests, `RowFlag` lets `override_flag`
 take precedence.
@@ -28,6 +29,7 @@ from dref_django.streams.cache_entry import Released
 
 from . import lone_rows, peers, row_state
 from .mirror.in_outage import is_column_newer
+from .own_sums import sums_of
 from .row_base import BaseRowRef
 from .row_state import FieldState, Loaded
 
@@ -65,6 +67,9 @@ class ReadableRowRef(BaseRowRef[T]):
             return self._value_of_list(shared)
         if self._is_unsaved():
             return self._field.decode(None)
+        total = self._own_sum()
+        if total is not None:
+            return self._or_newer_column(self._field.decode(total))
         released = self._released()
         if released is not None:
             return self._or_newer_column(self._unwatched_value(released))
@@ -90,6 +95,18 @@ class ReadableRowRef(BaseRowRef[T]):
 
     def _key(self) -> row_state.Key:
         return self._pk, self._row._state.db
+
+    def _own_sum(self) -> int | None:
+        """Returns the result of an increment that `RowCounter` has kept on the row, or None if none may be shown."""
+        sums = sums_of(self._row)
+        kept = sums.get(self._field.name) if sums else None
+        if kept is None:
+            return None
+        bound = self._bind()
+        if not kept.is_current(bound.hub, self.name) or bound.in_transaction() or self._waiting() is not None:
+            return None
+        kept.keep_for_outage()
+        return kept.total
 
     def _released(self) -> Released | None:
         """Returns the copy of the ref's value that was kept when it left the near cache, or None if there is none.

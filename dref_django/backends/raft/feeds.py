@@ -71,7 +71,11 @@ class Notifier:
             self._subscribers.remove(subscriber)
 
     def publish(self, space: str, events: Sequence[Event]) -> None:
+        names = {event.name for event in events}
+        has_wake = Wake in map(type, events)
         for subscriber in self._subscribers:
+            if not has_wake and not subscriber.prefixes and names.isdisjoint(subscriber.names):
+                continue  # a fast path: each worker is a subscriber, and most changes concern none of them
             if subscriber.space == space and (wanted := [event for event in events if subscriber.matches(event)]):
                 subscriber.events(wanted)
 

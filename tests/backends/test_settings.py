@@ -184,7 +184,7 @@ def test_dotted_path_in_a_setting_is_imported_or_refused_by_the_settings_name() 
 URLS = [
     "memory://?timeout=2s&max_value_size=1000&codec=json",
     "rediss://user:word@localhost:6379/1?key_prefix=shop&max_connections=5&ssl_cert_reqs=none",
-    "valkey://[::1]?cluster=true&db=0",
+    "valkey://[::1]?cluster=true&db=0&port=6379",
     "unix:///redis.sock?db=1",
     "postgres://user:word@localhost:5432/shop?pool_size=2",
     "raft://localhost:8082,[::1]:8083/data?voters=3&role=voter&cluster=shop",
@@ -198,6 +198,7 @@ URLS = [
 @example("raft://?data_dir=~%00")
 @example("raft://?data_dir=~/" + "x" * 400)
 @example("raft:///data?cluster=\udcff")
+@example("redis://localhost?port=x")
 def test_any_url_is_read_or_is_improperly_configured(url: str) -> None:
     """No backend is created, so nothing connects."""
     with suppress(ImproperlyConfigured):

@@ -30,6 +30,10 @@ class VotingClosed(DRefError):
     pass
 
 
+class OutOfHours(Unavailable):
+    pass
+
+
 @pytest.fixture(autouse=True)
 def _site(settings):
     settings.DREF_POLICY = Open
@@ -77,6 +81,7 @@ async def test_reason_of_a_database_that_rejects_the_change_is_only_logged(
         (DRefError, "failed", UNCHANGED),
         (OutcomeUnknown, "outcome-unknown", "it may have been changed; the server's log says why"),
         (VotingClosed, "failed", "the reason"),
+        (OutOfHours, "unavailable", "the reason"),
     ],
 )
 async def test_only_a_projects_own_error_keeps_its_text(kind, code, text):

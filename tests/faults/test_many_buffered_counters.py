@@ -116,12 +116,12 @@ def test_lost_reply_counts_nothing_twice(lab):
         assert stored(counters) == {1: 2 * PART_SIZE}
 
 
-def test_missing_replica_does_not_end_a_flush(request):
+def test_missing_replica_neither_ends_a_flush_nor_delays_each_part(request):
     with installed(make("redis", request, options={"WAIT_REPLICAS": 1})) as backend, short_wait_for_replicas():
-        counters = counted(3 * PART_SIZE)
+        counters = counted(4 * PART_SIZE)
         errors = write_behind.flush(backend)
-        assert ["WAIT_REPLICAS" in str(error) for error in errors] == [True] * 3
-        assert stored(counters) == {1: 3 * PART_SIZE}
+        assert ["WAIT_REPLICAS" in str(error) for error in errors] == [True] * 2
+        assert stored(counters) == {1: 4 * PART_SIZE}
 
 
 @pytest.mark.parametrize(

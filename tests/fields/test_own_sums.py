@@ -245,3 +245,17 @@ def test_outage_shows_the_last_sum_and_mere_counting_displaces_nothing(request, 
         server.stop()
         monkeypatch.setattr("dref_django.refs.base.LONGEST_BLOCK", 0.05)
         assert show(Article.objects.get(pk=shown.pk)) == "8"
+
+
+def test_outage_does_not_show_a_sum_that_has_expired_since(request, monkeypatch):
+    with RedisServer() as server, installed(make("redis", request, options={"URL": server.url})) as backend:
+        backend.clock = ManualClock()
+        row = lone_row()
+        row.views.increment()
+        assert show(row) == "1"
+        row.views.expire(60)
+        server.stop()
+        monkeypatch.setattr("dref_django.refs.base.LONGEST_BLOCK", 0.05)
+        assert show(row) == "1"
+        backend.clock.advance(61)
+        assert show(row) == "0"

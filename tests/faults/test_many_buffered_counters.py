@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from dref_django import Counter, DRef, Unavailable
+from dref_django import Counter, DRef, OutcomeUnknown, Unavailable
 from dref_django.backends import get_backend
 from dref_django.backends.retry import ReplyLost
 from dref_django.core.clock import clock
@@ -144,6 +144,14 @@ def test_failure_costs_only_its_part(backend, failures, at_first, in_the_end, ca
     assert max(map(len, caplog.messages)) < READABLE
     write_behind.flush_and_log(backend)
     assert stored(counters)[1] == in_the_end * PART_SIZE
+
+
+def test_late_replies_do_not_end_a_flush_while_replicas_are_missing(backend, monkeypatch):
+    monkeypatch.setattr("dref_django.refs.write_behind.LARGE_PART_SIZE", PART_SIZE)
+    counters = counted(4 * PART_SIZE)
+    with failing(backend, OutcomeUnknown("no replica has confirmed it"), ReplyLost, ReplyLost):
+        write_behind.flush(backend)
+    assert stored(counters[-PART_SIZE:]) == {1: PART_SIZE}
 
 
 def test_unexpected_exception_costs_another_backend_nothing(backend, request):

@@ -9,8 +9,9 @@ from dref_django import Counter, DRef, OutcomeUnknown, Unavailable
 from dref_django.backends import get_backend
 from dref_django.backends.retry import ReplyLost
 from dref_django.core.clock import clock
+from dref_django.refs.flush_parts import PART_SIZE
 from dref_django.refs.ref import values_of
-from dref_django.refs.write_behind import PART_SIZE, write_behind
+from dref_django.refs.write_behind import write_behind
 from tests.backends.redis.test_delivery import short_wait_for_replicas
 from tests.faults.time_limits import time_limit
 from tests.support.kinds import installed, make
@@ -146,8 +147,32 @@ def test_failure_costs_only_its_part(backend, failures, at_first, in_the_end, ca
     assert stored(counters)[1] == in_the_end * PART_SIZE
 
 
+def test_silent_server_gets_no_second_part_until_it_answers(backend):
+    counters = counted(4 * PART_SIZE)
+    with time_limit(0.01), mock.patch.object(backend, "send", side_effect=ReplyLost):
+        for _ in range(3):
+            write_behind.flush(backend)
+    assert write_behind.flush(backend) == []
+    assert stored(counters) == {0: PART_SIZE, 1: 3 * PART_SIZE}
+
+
+EXITING = """
+import logging, sys
+from dref_django import Counter
+logging.getLogger("dref_django").addHandler(logging.StreamHandler(sys.stdout))
+logging.getLogger("dref_django").propagate = False
+for pk in range(1000):
+    Counter(f"views:{pk}", flush_interval=3600).increment()
+"""
+
+
+def test_exit_during_an_outage_says_how_many_are_lost(redis_lab):
+    redis_lab.proxy.refuse()
+    assert "increments of 1,000 counters are lost" in redis_lab.run_python(EXITING, proxied=True, timeout=0.1)
+
+
 def test_late_replies_do_not_end_a_flush_while_replicas_are_missing(backend, monkeypatch):
-    monkeypatch.setattr("dref_django.refs.write_behind.LARGE_PART_SIZE", PART_SIZE)
+    monkeypatch.setattr("dref_django.refs.flush_parts.LARGE_PART_SIZE", PART_SIZE)
     counters = counted(4 * PART_SIZE)
     with failing(backend, OutcomeUnknown("no replica has confirmed it"), ReplyLost, ReplyLost):
         write_behind.flush(backend)

@@ -168,7 +168,7 @@ for pk in range(1000):
 
 def test_exit_during_an_outage_says_how_many_are_lost(redis_lab):
     redis_lab.proxy.refuse()
-    assert "increments of 1,000 counters are lost" in redis_lab.run_python(EXITING, proxied=True, timeout=0.1)
+    assert "increments are lost: 1000" in redis_lab.run_python(EXITING, proxied=True, timeout=0.1)
 
 
 def test_late_replies_do_not_end_a_flush_while_replicas_are_missing(backend, monkeypatch):

@@ -17,7 +17,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from http.client import HTTPConnection
@@ -39,23 +38,21 @@ TURN: Final = 25
 """Requests in one turn."""
 FIRST_REQUESTS: Final = 3
 """Requests for one article that each new worker answers before the measurement, so that it has connected."""
-SETTLE: Final = 1.0
-"""Seconds in which the background work of a warm-up ends."""
+RUNS: Final = 3
+"""Runs of all sites, each on new servers. A row of the table shows the run with the median ratio."""
 PATIENCE: Final = 300.0
 """Seconds in which all workers must have answered."""
-PEER: Final = Kind("column", "column")
+PEER: Final = Kind("column")
 SITES: Final = {
-    Kind("raft", "field"): "Raft",
-    Kind("raft", "field", mirror=True): "Raft, with a mirror",
-    Kind("raft", "result"): "Raft, showing the result",
-    Kind("redis", "field"): "Redis",
-    Kind("redis", "field", mirror=True): "Redis, with a mirror",
-    Kind("redis", "result"): "Redis, showing the result",
-    Kind("postgres", "field"): "PostgreSQL",
-    Kind("postgres", "field", mirror=True): "PostgreSQL, with a mirror",
-    Kind("postgres", "result"): "PostgreSQL, showing the result",
-    Kind("second", "loaded"): "PostgreSQL, a second database",
+    Kind("raft"): "Raft",
+    Kind("raft", mirror=True): "Raft, with a mirror",
+    Kind("redis"): "Redis",
+    Kind("redis", mirror=True): "Redis, with a mirror",
+    Kind("postgres"): "PostgreSQL",
+    Kind("postgres", mirror=True): "PostgreSQL, with a mirror",
+    Kind("second"): "PostgreSQL, a second database",
 }
+IDLE_SITES: Final = (Kind("raft"), Kind("redis"), Kind("postgres"))
 HEAD: Final = ("workers", "site", "µs of processor, workers + servers", "F() + 1, django-waffle", "ratio by processor")
 IDLE_HEAD: Final = ("idle workers", "site", "ms of processor per s, workers + servers", "F() + 1, django-waffle")
 
@@ -109,7 +106,7 @@ class Site:
         assert int(views) > 1
         return worker
 
-    def ask_each_worker(self, path: str, times: int = 1) -> None:
+    def ask_each_worker(self, path: str, times: int) -> None:
         answers = collections.Counter[int]()
         deadline = time.monotonic() + PATIENCE
         while len(answers) < self.workers or min(answers.values()) < times:
@@ -120,34 +117,41 @@ class Site:
             except ConnectionRefusedError:  # no worker listens yet
                 time.sleep(0.1)
 
-    def warm_up(self) -> None:
-        """Brings the workers into the state that they reach after many thousands of requests each."""
-        with ThreadPoolExecutor() as threads:
-            list(threads.map(self.ask_each_worker, ["/show-all"] * 3))  # several clients, to use all cores
-        if self.workers > 1:
-            self.get("/count-all")
-        time.sleep(SETTLE)
+
+class Costs(NamedTuple):
+    """What one of our sites and its peer have cost in the same period."""
+
+    ours: Time
+    peer: Time
+
+    @property
+    def ratio(self) -> float:
+        return sum(self.peer) / sum(self.ours)
 
 
 def main(counts: Sequence[int] = WORKERS) -> None:
-    rows: list[Sequence[str]] = []
-    idle_rows: list[Sequence[str]] = []
-    with ExitStack() as stack:
-        servers = {kind: start_servers(kind, stack) for kind in (PEER, *SITES)}
-        for workers in counts:
-            with serving(PEER, servers[PEER], workers) as peer:
-                for kind in SITES:
-                    with serving(kind, servers[kind], workers) as ours:
-                        rows.append(compare(ours, peer, "new"))
-                        if kind.view != "field":  # the workers keep nothing per article, so their age changes nothing
-                            continue
-                        ours.warm_up()
-                        rows.append(compare(ours, peer, "warm"))
-                        if workers >= MANY and not kind.mirror:
-                            idle_rows.append(compare_idle(ours, peer))
-    harness.table(HEAD, rows)
-    if idle_rows:
-        harness.table(IDLE_HEAD, idle_rows)
+    runs = collections.defaultdict[tuple[str, str], list[Costs]](list)
+    idle: dict[tuple[str, str], Costs] = {}
+    for _ in range(RUNS):
+        with ExitStack() as stack:
+            servers = {kind: start_servers(kind, stack) for kind in (PEER, *SITES)}
+            for workers in counts:
+                with serving(PEER, servers[PEER], workers) as peer:
+                    for kind, title in SITES.items():
+                        row = (str(workers), title)
+                        with serving(kind, servers[kind], workers) as ours:
+                            runs[row].append(compare(ours, peer))
+                            if workers >= MANY and kind in IDLE_SITES and row not in idle:
+                                idle[row] = compare_idle(ours, peer)
+    medians = {row: median(costs) for row, costs in runs.items()}
+    harness.table(HEAD, [(*row, *map(str, costs), f"{costs.ratio:.2f}") for row, costs in medians.items()])
+    if idle:
+        harness.table(IDLE_HEAD, [(*row, *map(str, costs)) for row, costs in idle.items()])
+
+
+def median(runs: Sequence[Costs]) -> Costs:
+    ordered = sorted(runs, key=lambda costs: costs.ratio)
+    return ordered[len(ordered) // 2]
 
 
 def start_servers(kind: Kind, stack: ExitStack) -> harness.Servers:
@@ -183,13 +187,12 @@ def serving(kind: Kind, servers: harness.Servers, workers: int) -> Iterator[Site
             process.terminate()
 
 
-def compare(ours: Site, peer: Site, age: str) -> Sequence[str]:
-    """Measures both sites, and returns a row of the table."""
+def compare(ours: Site, peer: Site) -> Costs:
+    """Returns what a request costs on both sites."""
     with checking_mirror(ours):
-        cost, peer_cost = request_costs([ours, peer])
-    row = (f"{ours.workers} {age}", SITES[ours.kind], str(cost), str(peer_cost), f"{sum(peer_cost) / sum(cost):.2f}")
-    print(*row, sep=" | ", file=sys.stderr)  # a whole run takes minutes
-    return row
+        costs = Costs(*request_costs([ours, peer]))
+    print(ours.workers, SITES[ours.kind], *costs, f"{costs.ratio:.2f}", sep=" | ", file=sys.stderr)  # it takes minutes
+    return costs
 
 
 @contextmanager
@@ -223,12 +226,12 @@ def request_costs(sites: Sequence[Site]) -> list[Time]:
     return [site.used_since(start).per(requests).rounded(1e6) for site, start in zip(sites, before, strict=True)]
 
 
-def compare_idle(ours: Site, peer: Site) -> Sequence[str]:
-    """Returns a row with what both sites cost in the heartbeat after their last request."""
+def compare_idle(ours: Site, peer: Site) -> Costs:
+    """Returns what both sites cost in the heartbeat after their last request."""
     before = [(site, site.used()) for site in (ours, peer)]
     time.sleep(HEARTBEAT)
     costs = [site.used_since(start).per(HEARTBEAT).rounded(1e3) for site, start in before]
-    return (str(ours.workers), SITES[ours.kind], *map(str, costs))
+    return Costs(*costs)
 
 
 if __name__ == "__main__":

@@ -15,8 +15,6 @@ VARIABLE: Final = "DREF_BENCHMARK_SITE"
 class Kind(NamedTuple):
     store: str
     """Where the counts are: "column", "raft", "redis", "postgres", or "second" for a second database."""
-    view: str
-    """The name of a view in `views.py`."""
     mirror: bool = False
 
 

@@ -11,18 +11,15 @@ KIND: Final = settings.SITE_KIND  # type: ignore[misc]  # mypy reads another pro
 
 if KIND.store == "column":
     views_field: Any = models.BigIntegerField(default=0)
-    manager: Any = models.Manager()
 else:
-    from dref_django.fields import DRefCounterField, DRefManager
+    from dref_django.fields import DRefCounterField
 
     views_field = DRefCounterField(using="counts" if KIND.store == "second" else "default", mirror=KIND.mirror)
-    manager = DRefManager()
 
 
 class Article(models.Model):
     title = models.CharField(max_length=200)
     views = views_field
-    objects = manager
 
     def __str__(self) -> str:
         return self.title

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from django.contrib.admin.models import LogEntry
 from django.test import Client
+from django.utils import timezone
 
 from dref_django import Counter, DRef, Election, Flag
 from dref_django.backends import Backend
@@ -51,7 +52,7 @@ class TestList:
         assert "1234" in text
         assert "{&quot;happy&quot;:1}" in text
         assert re.search(r">(5\d\d|600) s", text)
-        assert f"{datetime.now(UTC):%Y-%m-}" in text
+        assert f"{timezone.localtime():%Y-%m-}" in text
 
     def test_search_by_prefix(self, superuser: Client) -> None:
         for name in ("shop.a", "shop.b", "other"):

@@ -12,7 +12,9 @@ from tests.support.effort import simulates_in_full
 
 pytestmark = pytest.mark.trial
 
-PARTS = 8 if simulates_in_full("schedules") else 1
+SIMULATED = [f"schedules/{name}.py" for name in ("cron_line", "crontab", "declared", "rules", "tasks", "timetable")]
+"""The modules of schedules that the simulation imports, directly or not."""
+PARTS = 8 if simulates_in_full(*SIMULATED) else 1
 """Of a year. The first one has clock changes of both kinds."""
 DAYS = 46
 FAULTS = 1_500

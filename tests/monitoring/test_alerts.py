@@ -79,8 +79,7 @@ def start(tmp_path):
             server.start_all()
             stack.callback(server.kill_all)
             wait_until(lambda: server.has_caught_up(len(server.ports)), "all nodes to vote", PATIENCE)
-            if server.leader() != 0:
-                server.lead(0)  # only the leader's host reports spare voters
+            server.lead(0)  # only the leader's host reports spare voters
             backend["OPTIONS"] = server.options(0)
         backend |= {"TIMEOUT": timeout, "HEARTBEAT": timeout}
         settings = json.dumps({"DATABASES": {"default": database}, "DREF_BACKEND": backend})

@@ -8,12 +8,13 @@ import secrets
 import signal
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.backends.raft.cluster.diagnosis import ask, leader_status
+from dref_django.backends.raft.cluster.diagnosis import MemberChangeRefused, ask, leader_status
 from dref_django.backends.raft.requests import Ask, Question
 from dref_django.core.commands import Data, Read
 from dref_django.exceptions import DRefError
@@ -24,6 +25,20 @@ from tests.support.proxy import TcpProxy
 from tests.support.servers import free_port, janitor
 
 TIMEOUT = PATIENCE / 2
+
+
+def make_leader(backend: RaftBackend, node: str) -> None:
+    """Transfers leadership to `node`, and waits until it leads."""
+
+    def leads() -> bool:
+        if leader_status(backend)["node"] == node:
+            return True
+        # On a busy machine, a transfer can time out, and its election can overtake the old leader's answer.
+        with suppress(MemberChangeRefused):
+            ask(backend, Question(Ask.CHANGE, ("transfer", node)))
+        return False
+
+    wait_until(leads, f"node {node} to lead", PATIENCE)
 
 
 class Process(Worker):
@@ -191,8 +206,7 @@ class Cluster:
         """Hands leadership to a node."""
         status = self.status()
         (node,) = [id_ for id_, address in status["addresses"].items() if address == self.addresses[number]]
-        ask(self.client, Question(Ask.CHANGE, ("transfer", node)))
-        wait_until(lambda: self.leader() == number, f"node {number} to lead", PATIENCE)
+        make_leader(self.client, node)
 
     def value(self, name: str) -> Data | None:
         (reply,) = self.client.execute([Read(name)])

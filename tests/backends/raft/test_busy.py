@@ -71,8 +71,7 @@ def test_busy_process_keeps_leading_at_default_timeouts(tmp_path: Path) -> None:
             stack.enter_context(closing(RaftBackend(Params(options=cluster.options(node))))).attach()
         assert busy.stdout.readline() == "serves\n"
         wait_until(lambda: cluster.has_caught_up(3), "all nodes to follow", PATIENCE)
-        if cluster.leader() != 0:
-            cluster.lead(0)
+        cluster.lead(0)
         voters = cluster.status()["voters"]
         with patch.object(Driver, "tick", tick_if_allowed):
             before = cluster.status()

@@ -379,7 +379,8 @@ class TestCommands:
             processes = cluster.start_all()
             status = cluster.status()
             other = min(set(status["voters"]) - {status["node"]})
-            done = self.run(cluster, "cluster", "transfer", other)
+            # On another host, the election could overtake the answer, and the outcome would be unknown.
+            done = self.run(cluster, "cluster", "transfer", other, node=cluster.leader())
             assert done.returncode == 0, done.stderr
             wait_until(lambda: leader_status(cluster.client)["node"] == other, "the transfer", PATIENCE)
             for verb, node, reason in [

@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dref_django.backends.raft.cluster.diagnosis import ask
 from dref_django.backends.raft.node import node
-from dref_django.backends.raft.requests import Ask, Question
 from dref_django.core.commands import Add
+from tests.backends.raft.clusters import make_leader
 from tests.backends.raft.one_process import PATIENCE, Nodes
 from tests.support.processes import wait_until
 
@@ -53,10 +52,7 @@ def test_voter_takes_the_place_of_one_that_does_not_insist(tmp_path: Path) -> No
 def test_leader_makes_room_when_nobody_else_can(tmp_path: Path) -> None:
     with Nodes(tmp_path, AUTO, VOTER, VOTER, VOTER) as nodes:
         found(nodes)
-        own = nodes.id(0)
-        if nodes.status()["node"] != own:
-            ask(nodes.backends[0], Question(Ask.CHANGE, ("transfer", own)))
-        wait_until(lambda: nodes.status()["node"] == own, "the transfer", PATIENCE)
+        make_leader(nodes.backends[0], nodes.id(0))
         nodes.start(3)
         wait_until(lambda: roles(nodes) == ({1, 2, 3}, {0}), "the exchange", PATIENCE)
         assert nodes.backends[0].execute([Add("n", 1)])[0].data == 2

@@ -69,3 +69,45 @@ def test_counters_and_gauges_add_up_and_a_killed_worker_leaves_only_its_counts(t
     names = ["add", "dref_live_dropped_total", "dref_locks_held", "shop_queue"]
     assert [alive.get(name) for name in names] == [3, 2, 2, 7]
     assert [killed.get(name) for name in names] == [3, 2, 0, 7]
+
+
+FORK_WHILE_A_SERIES_IS_CREATED = """
+import faulthandler, os, threading, warnings
+import django
+from django.conf import settings
+settings.configure(INSTALLED_APPS=["dref_django"], DREF_METRICS=True, DREF_BACKEND="memory")
+from prometheus_client import values
+from tests.support.patience import PATIENCE
+
+inside, forking = threading.Event(), threading.Event()
+
+def process_id():  # the library calls it under its global lock
+    if threading.current_thread().name == "dref-metrics":
+        inside.set()
+        forking.wait(PATIENCE)
+    return os.getpid()
+
+values.ValueClass = values.MultiProcessValue(process_id)
+django.setup()
+from dref_django.core.process import lifecycle, sqlite_forks
+from dref_django.monitoring import metrics, workers
+from prometheus_client import CollectorRegistry
+
+warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
+workers.INTERVAL, sqlite_forks.LONGEST_WAIT = 0.02, PATIENCE
+lifecycle.register(lifecycle.Stage.PROCESS, before_fork=forking.set)
+own = metrics.Metrics(CollectorRegistry())
+own.workers.start()
+assert inside.wait(PATIENCE)
+if os.fork() == 0:
+    faulthandler.dump_traceback_later(PATIENCE, exit=True)
+    own.events.labels("default").inc()
+    os._exit(0)
+print(os.wait()[1])
+"""
+
+
+@pytest.mark.trial
+def test_a_child_can_count_if_it_was_forked_while_the_metrics_were_published(tmp_path, monkeypatch):
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    assert run_python(FORK_WHILE_A_SERIES_IS_CREATED) == "0\n"

@@ -97,6 +97,8 @@ async def test_change_that_may_store_no_key_shares_no_write(proxied, proxy, batc
 
 async def test_change_leaves_the_write_when_another_task_begins_to_change_its_name(proxied, proxy):
     await add(proxied, "first")
+    # Opens three connections. If the write had to open one, the other change could end meanwhile.
+    await outcomes([add(proxied, "first") for _ in range(3)])
     proxy.drop_requests(matching=b"victim")
     ended = await outcomes([add(proxied, name) for name in ("lone", "victim", "a", "a")])
     assert set(ended[2:]) == {1, 2}

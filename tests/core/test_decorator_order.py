@@ -1,0 +1,99 @@
+"""A guard above a decorator that registers the function logs a warning. tests/ecosystem/test_ninja.py tries routes."""
+
+from unittest import mock
+
+import pytest
+from celery import Celery
+from django.views.decorators.cache import never_cache
+
+from dref_django import Counter, Log, Semaphore, flag_required, limit, lock, once, schedule, transaction
+from dref_django.core.decorator_order import warn_if_registered
+from dref_django.signals import dref_changed
+from tests.limits.conftest import own_limits  # noqa: F401
+from tests.support.decorating import async_job, define, warnings_of_order
+from tests.support.own_logs import empty_store, own_logs  # noqa: F401
+
+pytestmark = pytest.mark.usefixtures("empty_store", "own_schedules")
+
+GUARDS = {
+    "lock": lambda: lock("report"),
+    "semaphore": lambda: Semaphore("reports", 2),
+    "once": lambda: once("report"),
+    "transaction": transaction,
+}
+PAIRS = [
+    *((guard, registrar) for guard in GUARDS for registrar in ("schedule", "consumer", "receiver")),
+    # A lock raises above these, because they return no function.
+    *((guard, registrar) for guard in ("once", "transaction") for registrar in ("on_change", "task", "bound task")),
+]
+
+
+def job(first=None, **kwargs):
+    return "done"
+
+
+@pytest.fixture
+def registrars(request):
+    """The decorators that register a function, by name."""
+    visits = Counter("decorated.visits")
+
+    def on_change(function):
+        subscription = visits.on_change(function)
+        request.addfinalizer(subscription.close)
+        return subscription
+
+    def receiver(function):
+        dref_changed.connect(function, sender=visits)
+        request.addfinalizer(lambda: dref_changed.disconnect(function, sender=visits))
+        return function
+
+    with Celery(set_as_current=False, broker="memory://", fixups=[]) as app:
+        yield {
+            "schedule": schedule(every=60),
+            "consumer": Log("orders").consumer("billing"),
+            "on_change": on_change,
+            "receiver": receiver,
+            "task": app.task(shared=False),
+            "bound task": app.task(shared=False, bind=True),
+        }
+
+
+@pytest.mark.parametrize(("guard", "registrar"), PAIRS)
+def test_guard_above_warns_once(guard, registrar, registrars, caplog):
+    define(GUARDS[guard](), registrars[registrar], like=job)
+    (warning,) = warnings_of_order(caplog)
+    assert "shop.job" in warning
+
+
+@pytest.mark.parametrize(("guard", "registrar"), PAIRS)
+def test_guard_below_is_correct(guard, registrar, registrars, caplog):
+    define(registrars[registrar], GUARDS[guard](), like=job)
+    assert not warnings_of_order(caplog)
+
+
+@pytest.mark.parametrize(("guard", "registrar"), PAIRS)
+def test_guard_of_a_later_call_is_deliberate(guard, registrar, registrars, caplog):
+    GUARDS[guard]()(define(registrars[registrar], like=job))
+    assert not warnings_of_order(caplog)
+
+
+def test_decorator_in_between_does_not_hide_the_mistake(registrars, caplog):
+    define(lock("report"), never_cache, registrars["consumer"], like=async_job)
+    assert len(warnings_of_order(caplog)) == 1
+
+
+def test_schedule_may_also_be_a_guarded_view(caplog):
+    define(limit("5/m"), flag_required("beta"), schedule(every=60), like=job)
+    assert not warnings_of_order(caplog)
+
+
+def test_mock_is_not_a_task(caplog):
+    once("report")(mock.Mock())
+    assert not warnings_of_order(caplog)
+
+
+def test_function_that_wraps_itself_raises_nothing(caplog):
+    function = define()
+    function.__wrapped__ = function
+    warn_if_registered("@once", function)
+    assert not warnings_of_order(caplog)

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from django.core.exceptions import FieldError
+from django.db import transaction
 from django.db.models import F
 from django.template import Context, Template
 
@@ -140,3 +141,30 @@ def test_on_a_cluster_one_page_costs_one_round_trip_a_node(request: pytest.Fixtu
         assert shown == set(range(30))
         assert len(batches) == 1  # which the backend sends as one pipeline a node
         articles.all().delete()
+
+
+class TestAfterASaveInTheTransaction:
+    def test_row_keeps_the_new_value_after_the_commit(self, articles):
+        with transaction.atomic(articles.db):
+            articles.create(views=40)
+            article = articles.with_refs().get()
+        assert article.views.loaded == 40
+
+    def test_row_keeps_it_after_a_rollback_but_does_not_save_it(self, articles):
+        articles.create(pk=1, views=15)
+        with transaction.atomic(articles.db):
+            articles.update_or_create(pk=1, defaults={"views": 40})
+            article = articles.with_refs().get()
+            transaction.set_rollback(True, articles.db)
+        assert article.views.loaded == 40
+        article.save()
+        assert article.views.get() == 15
+        assert article.views.loaded == 15
+
+    def test_row_that_was_created_again_keeps_the_default(self, articles):
+        articles.create(pk=1, views=15)
+        with transaction.atomic(articles.db):
+            articles.delete()
+            articles.create(pk=1)
+            article = articles.with_refs().get()
+        assert article.views.loaded == 0

@@ -50,6 +50,22 @@ def test_choice_shows_its_label_and_cannot_be_posted(admin_client):
     assert read_only(admin_client.get("/admin/shop/ticket/add/")) == ["Just opened", "-"]
 
 
+class ChoosingAdmin(Admin):
+    def get_readonly_fields(self, request, obj=None):
+        return ["state"]
+
+
+class PlainAdmin(admin.ModelAdmin):
+    readonly_fields = ("state",)
+
+
+@pytest.mark.parametrize("admin_class", [ChoosingAdmin, PlainAdmin])
+def test_add_page_opens_where_django_itself_shows_the_choice(rf, admin_user, admin_class):
+    request = rf.get("/")
+    request.user = admin_user
+    assert read_only(admin_class(Ticket, site).add_view(request).render()) == ["-"]
+
+
 def test_values_are_localized_and_escaped(admin_client, settings):
     settings.TIME_ZONE = "Europe/Vienna"
     page = admin_client.get(url(Offer.objects.create(title="<b>\nsale")))

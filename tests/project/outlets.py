@@ -8,9 +8,15 @@ import asyncio
 import json
 import re
 import traceback
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import date
 from functools import partial
 from io import StringIO
+from unittest.mock import patch
+from urllib.parse import urlencode
 
+import msgpack
 import pytest
 from asgiref.sync import async_to_sync
 from django import forms
@@ -26,6 +32,9 @@ from django.urls import include, path
 from prometheus_client import generate_latest
 
 from dref_django import Counter, DRef, DRefError, Flag, Log
+from dref_django.backends import get_backend
+from dref_django.backends.retry import ReplyLost
+from dref_django.core.commands import Add, Write
 from dref_django.live.policy import WATCH, AsRendered
 from dref_django.models import Ref
 from dref_django.monitoring.health import HealthView
@@ -41,6 +50,10 @@ VALUE = "marked-value"
 DEFAULT = "marked-default"
 SETTING = "marked-setting"
 RULE = "marked-name-in-a-rule"
+MISFIT = "marked-misfit"
+"""A stored value that doesn't fit its ref's type."""
+NODE = "marked-node"
+"""What a backend says about its server after a lost reply, as Raft does."""
 
 UNDECLARED = "outflow.undeclared"
 """The name of a stored string. Only the backend can tell that it is not a counter."""
@@ -66,6 +79,12 @@ class GuestPolicy(AsRendered):
         return log_name.startswith("outflow.public")
 
 
+@dataclass
+class Contract:
+    plan: str = "free"
+    ends: date | None = None
+
+
 class Site:
     """Declares the refs, and stores the secrets if the backend works."""
 
@@ -81,6 +100,7 @@ class Site:
         self.settings = Payments
         self.key = DRef("outflow.key", DEFAULT)
         self.account = DRef("outflow.account", {"plan": "free", "key": DEFAULT})
+        self.contract = DRef("outflow.contract", Contract())
         self.votes = Counter("outflow.public.votes")
         self.news = Log("outflow.public.news")
         self.orders = Log("outflow.orders")
@@ -171,6 +191,58 @@ def polls(site):
     outcome = "snapshot" if site.works else "back-end"
     assert all(outcome in answer for answer in answers), answers
     return "\n".join(answers)
+
+
+def misfit_on_a_page(site):
+    """Shows one field of a value on each transport, after another field has stopped fitting its type."""
+    poller = Poller.of_tag('{% dref "outflow.contract" field="plan" %}', Client())
+    stored = msgpack.packb({"plan": "paid", "ends": MISFIT})
+    get_backend().execute([Write(site.contract.name, stored)])
+    answers = [poller.request().text, *_first_errors(**poller.wanted)]
+    assert all("invalid-value" in answer for answer in answers), answers
+    return "\n".join(answers)
+
+
+@async_to_sync
+async def _first_errors(names, rights):
+    query = urlencode({"name": names[0], "rights": json.dumps(rights)})
+    async with live.Client(AnonymousUser()) as socket, listening(query, AnonymousUser()) as stream:
+        await socket.say("watch", names=names, rights=rights)
+        return [await _first_error(socket), await _first_error(stream)]
+
+
+async def _first_error(client):
+    async with asyncio.timeout(live.TIMEOUT):
+        while (message := await client.hear())["type"] != "error":
+            pass
+    return json.dumps(message)
+
+
+@contextmanager
+def _losing_replies(counter):
+    """Async increments of the counter get no reply, and the backend finds no trace of them."""
+    backend = get_backend()
+    send = backend.asend
+
+    async def losing(commands, *rest):
+        if any(isinstance(each, Add) and each.name == counter.name for each in commands):
+            error = ReplyLost()
+            error.advice = NODE
+            raise error
+        return await send(commands, *rest)
+
+    with patch.object(backend, "asend", losing):
+        yield
+
+
+@async_to_sync
+async def lost_reply_on_a_page(site):
+    async with live.Client(AnonymousUser()) as client:
+        with _losing_replies(site.votes):
+            await client.say("increment", name=site.votes.name)
+            answer = await _first_error(client)
+    assert "outcome-unknown" in answer
+    return answer
 
 
 def ofrep(site):
@@ -332,6 +404,8 @@ OUTLETS = {
     "websocket watches": socket_watches,
     "event stream": event_stream,
     "polls": polls,
+    "page of a value that does not fit": misfit_on_a_page,
+    "page after a lost reply": lost_reply_on_a_page,
     "OFREP": ofrep,
     "health": health,
     "form errors": form_errors,
@@ -348,5 +422,5 @@ OUTLETS = {
     "traces": traces,
     "logs": logs,
 }
-NEED_THE_BACKEND = {"form errors", "audit log"}
-"""The outlets that have no output in an outage: the form raises `Unavailable`, and the admin shows its error page."""
+NEED_THE_BACKEND = {"form errors", "audit log", "page of a value that does not fit", "page after a lost reply"}
+"""The outlets that have no output in an outage, because they first read or store a value."""

@@ -39,6 +39,7 @@ with isolate_apps("tests.app"):
     Shop = declare("Shop", models.Model, name=models.CharField(max_length=9))
     Place = declare("Place", models.Model, **columns())
     Noted = declare("Noted", models.Model, note=columns()["note"])
+    Owned = declare("Owned", models.Model, owner=models.ForeignKey(Shop, models.DO_NOTHING, null=True))
     Parent = declare("Parent", FencedModel, **columns())
     KINDS = {
         "plain": declare("Plain", FencedModel, **columns(models.SET_NULL)),  # Django deletes it in one statement
@@ -48,6 +49,9 @@ with isolate_apps("tests.app"):
         "child of an unfenced model": declare("Depot", Place, FencedModel, objects=FencedManager()),
         "child that inherits only the note": declare(
             "Memo", Noted, FencedModel, objects=FencedManager(), shop=columns()["shop"], state=columns()["state"]
+        ),
+        "child that inherits only a foreign key": declare(
+            "Stall", Owned, FencedModel, objects=FencedManager(), **columns()
         ),
         "proxy": declare("Proxy", Parent, options={"proxy": True}),
         "composite": declare(
@@ -74,7 +78,7 @@ with isolate_apps("tests.app"):
     Tidy = declare("Tidy", FencedModel, ReturnsNothing)
 
 TABLES = [
-    *(Shop, Place, Noted, Coded, CodedChild, CodedGrandchild, Tidy),
+    *(Shop, Place, Noted, Owned, Coded, CodedChild, CodedGrandchild, Tidy),
     *(model for model in KINDS.values() if not model._meta.proxy),
     KeyedChild,
 ]

@@ -28,11 +28,14 @@ class Race(NamedTuple):
     """A change without a fence, before that of the newer holder."""
     is_open: bool = False
     """Whether the newer holder commits only when the former one waits."""
+    is_autocommit: bool = False
+    """Whether the former holder has no transaction of its own around the write."""
 
 
 RACES = {
     "stays": Race(INSIDE, INSIDE),
     "stays, uncommitted": Race(INSIDE, INSIDE, is_open=True),
+    "stays, in autocommit": Race(INSIDE, INSIDE, is_autocommit=True),
     "leaves": Race(INSIDE, OUTSIDE),
     "leaves, uncommitted": Race(INSIDE, OUTSIDE, is_open=True),
     "enters": Race(OUTSIDE, INSIDE),
@@ -89,10 +92,11 @@ class Session:
 
 
 class FormerHolder:
-    """A write that stops before each statement. It runs in a transaction that has read before."""
+    """A write that stops before each statement. It runs in autocommit, or in a transaction that has read before."""
 
-    def __init__(self, session, write, subject):
+    def __init__(self, session, write, subject, is_autocommit):
         self._session = session
+        self._is_autocommit = is_autocommit
         self._stops = queue.SimpleQueue()
         self._permits = queue.SimpleQueue()
         self._is_free = False
@@ -119,8 +123,10 @@ class FormerHolder:
 
     def _work(self, write, subject):
         try:
-            with suppress(DatabaseError, Shop.DoesNotExist), transaction.atomic(subject.alias):
-                subject.rows.exists()
+            with suppress(DatabaseError, Shop.DoesNotExist), ExitStack() as stack:
+                if not self._is_autocommit:
+                    stack.enter_context(transaction.atomic(subject.alias))
+                    subject.rows.exists()
                 with suppress(LockLost), fence(FORMER), connections[subject.alias].execute_wrapper(self._stop):
                     write(subject)
         finally:
@@ -172,7 +178,7 @@ class NewerHolder:
 
 def is_row_intact(sessions, subject, write, race, stop):
     """Runs a race from the write's statement `stop`. Returns None if the newer holder comes too late for one."""
-    former = FormerHolder(sessions.former, write, subject)
+    former = FormerHolder(sessions.former, write, subject, race.is_autocommit)
     newer = NewerHolder(sessions.newer, subject)
     try:
         if not former.advance(stop + 1):

@@ -18,6 +18,7 @@ QUICK = {
     *itertools.product(["child"], ["update", "save of its own field"]),
     *itertools.product(["child with its own key", "composite"], ["delete with a join"]),
     ("child that inherits only the note", "update"),
+    ("child that inherits only a foreign key", "update of owner_id"),
     ("hidden", "delete"),
 }
 """One pair of model and write for each way to claim rows. The others are trials."""

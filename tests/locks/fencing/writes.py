@@ -112,12 +112,17 @@ WRITES_OF_A_CHILD = {
     "update of its own field": lambda it: it.new.update(extra="stale"),
     "bulk_update with the parent's token": lambda it: it.rows.bulk_update([it.row], ["extra", "fence_token"]),
 }
-WRITES = MAIN_WRITES | FURTHER_WRITES | WRITES_OF_A_CHILD
+WRITES_OF_A_FOREIGN_KEY = {
+    "update of owner": lambda it: it.new.update(owner=2),
+    "update of owner_id": lambda it: it.new.update(owner_id=2),
+}
+WRITES = MAIN_WRITES | FURTHER_WRITES | WRITES_OF_A_CHILD | WRITES_OF_A_FOREIGN_KEY
 
 PAIRS = [
     *itertools.product(KINDS, MAIN_WRITES),
     *itertools.product(["plain"], FURTHER_WRITES),
     *itertools.product(["child"], WRITES_OF_A_CHILD),
+    *itertools.product(["child that inherits only a foreign key"], WRITES_OF_A_FOREIGN_KEY),
 ]
 PAIRS.remove(("child with its own key", "bulk_update"))  # Django itself can't
 

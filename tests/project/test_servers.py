@@ -59,12 +59,24 @@ def cluster_client(url: str) -> Iterator[Any]:
 
 def test_parallel_processes_are_given_different_ports_and_none_soon_again(monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[int] = []
+    monkeypatch.delenv("DREF_TEST_LANE", raising=False)
     monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "3")
     for worker in ("gw0", "gw1", "gw2"):
         monkeypatch.setenv("PYTEST_XDIST_WORKER", worker)
         ports = own_ports()
         given += [next(ports) for _ in range(len(PORTS) // 3)]
     assert sorted(given) == list(PORTS)
+
+
+def test_simultaneous_runs_are_given_different_ports(monkeypatch):
+    def share(lane, processes):
+        monkeypatch.setenv("DREF_TEST_LANE", lane)
+        monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", processes)
+        monkeypatch.setenv("PYTEST_XDIST_WORKER", "gw0")
+        ports = own_ports()
+        return {next(ports) for _ in PORTS}
+
+    assert share(lane="0", processes="4").isdisjoint(share(lane="1", processes="1"))
 
 
 def test_raft_node_serves_children_although_it_started_under_another_secret_key(settings, tmp_path):

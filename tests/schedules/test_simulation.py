@@ -8,13 +8,11 @@ import pytest
 from dref_django.schedules.declared import Schedule
 from dref_django.schedules.timetable import Timetable
 from tests.schedules.simulation import Simulation
-from tests.support.effort import simulates_in_full
+from tests.support.costly_repeats import simulates_in_full
 
 pytestmark = pytest.mark.trial
 
-SIMULATED = [f"schedules/{name}.py" for name in ("cron_line", "crontab", "declared", "rules", "tasks", "timetable")]
-"""The modules of schedules that the simulation imports, directly or not."""
-PARTS = 8 if simulates_in_full(*SIMULATED) else 1
+PARTS = 8 if simulates_in_full("schedules") else 1
 """Of a year. The first one has clock changes of both kinds."""
 DAYS = 46
 FAULTS = 1_500

@@ -4,7 +4,8 @@ import pytest
 
 from dref_django.backends.raft.cluster.identity import NodeIdentity
 from dref_django.backends.raft.cluster.membership import Situation
-from tests.support.effort import repeats, simulates_in_full
+from tests.support.costly_repeats import simulates_in_full
+from tests.support.effort import repeats
 
 from .simulation import deploys, newcomers
 from .simulation.checkers import Violation
@@ -16,7 +17,7 @@ from .simulation.world import World
 
 pytestmark = pytest.mark.trial
 
-SEEDS = 2000 if simulates_in_full("backends/raft/core", "backends/raft/cluster") else 100
+SEEDS = 2000 if simulates_in_full("Raft's core") else 100
 BATCH = min(SEEDS, 250)
 CAUGHT_WITHIN = 200
 """Seeds."""

@@ -73,3 +73,22 @@ def test_deletion_in_another_database_leaves_the_values_of_the_instances_own(mem
     copy = Article.objects.using("pg").create(pk=article.pk, views=2)
     article.delete(using="pg")
     assert (Article.objects.get().views.get(), copy.views.get()) == (1, 0)
+
+
+class TestCommitHooks:
+    def test_earlier_hook_reads_the_value_of_a_deleted_row(self, articles):
+        articles.create(pk=1, views=15)
+        views = Article.views.at(1, using=articles.db)
+        seen = []
+        with transaction.atomic(articles.db):
+            transaction.on_commit(lambda: seen.append(views.get()), articles.db)
+            articles.delete()
+        assert seen == [15]
+        assert views.get() == 0
+
+    def test_later_hook_can_reuse_the_key(self, articles):
+        articles.create(pk=1, views=15)
+        with transaction.atomic(articles.db):
+            articles.delete()
+            transaction.on_commit(lambda: articles.create(pk=1, views=40), articles.db)
+        assert articles.get().views.get() == 40

@@ -170,6 +170,33 @@ def test_hidden_tab_waits(site, visit):
     page.wait_for_text("#text", "second")
 
 
+@pytest.mark.parametrize("is_away", [True, False], ids=["away", "slow view"])
+def test_time_away_from_a_page_does_not_count_as_a_slow_refresh(site, visit, is_away):
+    page = visit(PLAIN)
+    rest(site.context["changed"], page)
+    rendered = threading.Event()
+    answer = threading.Event()
+    site.after = lambda request: is_refresh() and (rendered.set(), answer.wait(PATIENCE))
+    page.evaluate("window.now = Math.ceil(performance.now()); void (performance.now = () => now)")
+    change(site, text="second")
+    assert rendered.wait(PATIENCE)
+    if is_away:
+        page.evaluate("""
+            addEventListener("pagehide", () => (now += 12000));
+            addEventListener("pageshow", ({ persisted }) => (window.isRestored = persisted));
+        """)
+        page.open(site.address + "other/")
+        page.evaluate("void setTimeout(() => history.back())")
+        page.wait_for("window.isRestored")
+    else:
+        page.evaluate("now += 12000")
+    answer.set()
+    page.wait_for_text("#text", "second")
+    change(site, text="third")
+    page.wait_for_text("#text", "third")
+    assert page.evaluate("Math.floor(waits.at(-1) / 1000)") == (1 if is_away else 24)
+
+
 def test_many_pages_spread_their_requests(site, visit):
     pages = [visit(PLAIN) for _ in range(3)]
     rest(site.context["changed"], *pages)

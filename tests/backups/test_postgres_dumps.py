@@ -1,0 +1,156 @@
+"""Dumps of a database that stores the values. The statements come from docs/operations/backups.md."""
+
+import re
+import shlex
+import subprocess
+
+import psycopg
+import pytest
+from django.db import connections
+
+from dref_django import Counter, lock
+from dref_django.backends.identity import store_id
+from dref_django.backends.postgres.connections import Unusable
+from tests.backends.identity.site import Site
+from tests.releases.stores import conninfo
+from tests.settings import postgres_alias
+from tests.support.patience import PATIENCE
+from tests.support.processes import ROOT
+from tests.support.servers import PostgresServer, postgres_programs
+
+PAGE = (ROOT / "docs/operations/backups.md").read_text()
+
+
+def on_page(pattern):
+    (found,) = re.findall(pattern, PAGE)
+    return found
+
+
+def run(program, *arguments, check=True):
+    command = [postgres_programs() / program, *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert not (check and done.returncode), done.stderr
+    return done.stderr
+
+
+@pytest.fixture
+def database(own_postgres_tables):
+    return conninfo(connections.settings[own_postgres_tables])
+
+
+@pytest.fixture
+def start(new_store, own_postgres_tables):
+    """Opens the backend again, as a worker that starts does."""
+    opened = []
+
+    def start():
+        opened.append(new_store("postgres", prefix="shop", options={"DATABASE_ALIAS": own_postgres_tables}))
+        return opened[-1]
+
+    yield start
+    for backend in opened:
+        backend.close()
+
+
+def dump_and_begin_restore(database, file):
+    """Leaves the tables without rows and primary keys, as they are while `pg_restore` loads other tables."""
+    run("pg_dump", "--format=custom", "--no-sync", "--file", file, database)
+    run("pg_restore", "--dbname", database, "--clean", "--section=pre-data", file)
+
+
+def finish_restore(database, file):
+    """Returns the errors of `pg_restore`."""
+    return run("pg_restore", "--dbname", database, "--section=data", "--section=post-data", file, check=False)
+
+
+def test_worker_writes_no_id_into_a_table_that_is_being_restored(start, database, file):
+    backend = start()
+    before = store_id.identify(backend).id
+    Counter("stock").increment(40)
+    dump_and_begin_restore(database, file)
+
+    with pytest.raises(Unusable, match="42P10"):
+        store_id.identify(backend)
+
+    assert finish_restore(database, file) == ""
+    assert store_id.identify(backend).id == before
+    assert Counter("stock").increment() == 41
+
+
+def take_lock():
+    with lock("report", timeout=PATIENCE) as held:
+        return held.token
+
+
+@pytest.mark.parametrize("remedy", ["statements", pytest.param("restore again", marks=pytest.mark.trial)])
+def test_missing_primary_keys_can_be_repaired(remedy, start, database, file):
+    backend = start()
+    Counter("stock").increment(40)
+    Counter("other").increment(7)
+    token = take_lock()
+    backend.close()
+    dump_and_begin_restore(database, file)
+    with psycopg.connect(database) as worker:
+        worker.execute("INSERT INTO dref_entry (space, name, num, version) VALUES ('shop', 'stock', 1, %s)", [token])
+    # A lease's stored name is internal, so its duplicate is made from the dump.
+    run("pg_restore", "--dbname", database, "--data-only", "--table=dref_lease", file)
+    later_token = token + 10**12
+    with psycopg.connect(database) as worker:
+        worker.execute("UPDATE dref_lease SET token = %s", [later_token])
+    assert finish_restore(database, file).count("could not create unique index") == 2
+    backend = start()
+    with pytest.raises(Unusable, match=on_page(r"the error (42\w+)")):
+        Counter("stock").increment()
+    backend.close()
+
+    if remedy == "statements":
+        for table in ("dref_entry", "dref_lease"):
+            run("psql", database, "-c", on_page(rf"DELETE FROM {table} [^;]+;[^;]+;"))  # noqa: S608
+        token = later_token
+    else:
+        run("pg_restore", "--dbname", database, "--clean", "--if-exists", file)
+    run("psql", database, "-c", on_page(r"`(UPDATE dref_meta .+?)`"))
+
+    start()
+    assert Counter("stock").increment() == 41
+    assert Counter("other").get() == 7
+    assert take_lock() > token
+
+
+@pytest.mark.trial
+def test_dump_brings_its_values_into_an_empty_or_truncated_database(tmp_path, file):
+    with PostgresServer(fsync=False) as server, Site(tmp_path) as site:
+        site.use("postgres", {})
+
+        def use_new_database(name):
+            run("psql", server.url, "-c", f"CREATE DATABASE {name}")
+            site.settings["DATABASES"] = {"default": postgres_alias(server.url_of(name))}
+            return server.url_of(name)
+
+        def load_dump(url, *options):
+            run("pg_dump", "--no-sync", "--file", file, *options, live)
+            run("psql", url, "--file", file)
+            return site.once("manage('migrate')", "views.increment(), reasons()")
+
+        live = use_new_database("live")
+        site.running().end()
+        assert load_dump(use_new_database("empty")) == [42, ""]
+
+        for name, options in {"whole": [], "only_data": ["--data-only"]}.items():
+            new = use_new_database(name)
+            site.once("manage('migrate')", "reasons()")
+            run(*shlex.split(on_page(r"\$ (psql .*TRUNCATE.*)").replace("NEW_UNUSED_DATABASE", new)))
+            assert load_dump(new, *options) == [42, ""]
+
+
+@pytest.mark.trial
+def test_commands_of_django_skip_the_tables(own_postgres_tables, tmp_path):
+    with Site(tmp_path) as site:
+        site.settings["DATABASES"] = {"default": connections.settings[own_postgres_tables]}
+        site.use("postgres", {})
+        shell = site.running()
+        assert shell("manage('dumpdata')").strip() == "[]"
+        statements = shell("manage('sqlsequencereset', 'dref_django') + manage('sqlflush')")
+        for table in on_page(r'"TRUNCATE (.+)"').split(", "):
+            assert table not in statements
+        assert shell("manage('flush', '--no-input')", "views.get()") == 41

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import traceback
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -61,6 +62,23 @@ def set_caches(settings: Any, **caches: dict[str, Any]) -> None:
 def test_wrong_options_are_explained(options: dict[str, Any], sentence: str) -> None:
     with pytest.raises(ImproperlyConfigured, match=sentence):
         RedisBackend(Params(options=options))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"SENTINELS": [("127.0.0.1", 26379, "sesame")]},
+        {"SENTINELS": ("127.0.0.1", 26379, "sesame")},
+        {"SENTINELS": [("127.0.0.1:26379", "sesame")]},
+        {"SENTINELS": "127.0.0.1:26379:sesame"},
+        {"URL": [("127.0.0.1", 26379, "sesame")]},
+        {"DB": "redis://:sesame@127.0.0.1/1"},
+    ],
+)
+def test_no_error_quotes_a_misplaced_password(options: dict[str, Any]) -> None:
+    with pytest.raises(ImproperlyConfigured) as raised:
+        server_of(**{"URL": NOWHERE_REDIS, **options})
+    assert "sesame" not in "".join(traceback.format_exception(raised.value))
 
 
 def test_url_is_taken_apart() -> None:

@@ -3,6 +3,7 @@
 import pytest
 from django.db import connections
 
+from tests.backends.identity.preloading import count_sessions_of_two_workers
 from tests.support.patience import PATIENCE
 from tests.support.processes import run_python
 
@@ -69,3 +70,9 @@ def test_subclass_provides_the_login(engine, source, together, database, tmp_pat
     (tmp_path / "own_engine").mkdir()
     (tmp_path / "own_engine/base.py").write_text(source % database["USER"])
     serve(database | engine | {"ENGINE": "own_engine", "USER": "nobody"}, tmp_path, together)
+
+
+@pytest.mark.parametrize("backend", ["redis", "postgres"])
+def test_workers_inherit_no_pooled_connection_from_the_check_of_the_store(backend, database, redis_server, tmp_path):
+    options = {"redis": {"URL": redis_server.url}, "postgres": {}}[backend]
+    assert count_sessions_of_two_workers(tmp_path, database | CONNECTION_POOL, backend, options) == 2

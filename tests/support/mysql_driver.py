@@ -1,12 +1,13 @@
-"""Builds mysqlclient for the Python that runs this: `python -m tests.support.mysql_driver`.
+"""Installs the drivers of MySQL for the Python that runs this: `python -m tests.support.mysql_driver`.
 
-The driver has no wheels for Linux or macOS. What its build needs is installed in the same way as the servers.
+mysqlclient has no wheels for Linux or macOS. What its build needs is installed in the same way as the servers.
 """
 
 import os
 import subprocess
 import sys
 import sysconfig
+import tomllib
 from pathlib import Path
 
 from example_project.servers.programs import Program, install
@@ -62,8 +63,10 @@ def main() -> None:
         install(needed)
     # With these, the build does not need pkg-config.
     flags = {"MYSQLCLIENT_CFLAGS": client_flags("--cflags"), "MYSQLCLIENT_LDFLAGS": client_flags("--libs")}
-    # Only the driver, so that no other package changes while other tests use the environment.
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "mysqlclient", "--constraint", ".ci/constraints.txt"]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    packages = project["optional-dependencies"]["mysql-tests"]
+    # Not the project with that extra, so that no other package changes while other tests use the environment.
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", *packages, "--constraint", ".ci/constraints.txt"]
     sys.exit(subprocess.call(pip, cwd=ROOT, env={**flags, **os.environ}))
 
 

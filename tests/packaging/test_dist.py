@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import email
+import os
 import re
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from readme_renderer import markdown
 
 from tests.compatibility import make_environment, table
 from tests.project.test_frame import ROOT, extras
+from tests.support.mysql_driver import build_flags
 
 SMOKE: Final = Path(__file__).with_name("smoke.py")
 FOR_DEVELOPMENT: Final = {"dev", "bench", "ecosystem", "docs", "dist"}
@@ -41,7 +43,8 @@ def test_wheel_works_in_a_fresh_environment(
     venv.create(tmp_path / "fresh")
     python = tmp_path / "fresh/bin/python"
     install = [sys.executable, "-m", "uv", "pip", "install", "--python", str(python), "--quiet", *wanted]
-    subprocess.run(install, cwd=tmp_path, check=True)
+    flags = build_flags() if extra == "mysql-tests" else {}
+    subprocess.run(install, cwd=tmp_path, env=flags | os.environ, check=True)
     check(python, tmp_path, extra, url)
 
 
@@ -51,6 +54,13 @@ def test_wheel_works_on_each_python(version: str, wheel: Path, tmp_path: Path) -
     python = tmp_path / "fresh/bin/python"
     subprocess.run([str(python), "-m", "pip", "install", "--quiet", "--no-compile", str(wheel)], check=True)
     check(python, tmp_path)
+
+
+def test_docs_build_in_the_source_archive_with_only_their_extra(tmp_path):
+    (archive,) = (ROOT / "dist").glob("*.tar.gz")
+    subprocess.run(["tar", "-xf", archive, "--strip-components=1"], cwd=tmp_path, check=True)
+    subprocess.run(["make", "docs", "VENV=.venv"], cwd=tmp_path, check=True)
+    assert "dref_django.monitoring.metrics" in (tmp_path / "build/docs/reference/api.html").read_text()
 
 
 def test_wheel_has_all_sql_and_lua_files(wheel):

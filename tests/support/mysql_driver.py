@@ -58,16 +58,19 @@ def client_flags(option: str) -> str:
     return subprocess.check_output([CLIENT_LIBRARY.require(), option], text=True).strip()
 
 
+def build_flags() -> dict[str, str]:
+    """The environment variables with which mysqlclient builds without pkg-config."""
+    return {"MYSQLCLIENT_CFLAGS": client_flags("--cflags"), "MYSQLCLIENT_LDFLAGS": client_flags("--libs")}
+
+
 def main() -> None:
     for needed in (COMPILER, HEADERS, CLIENT_LIBRARY):
         install(needed)
-    # With these, the build does not need pkg-config.
-    flags = {"MYSQLCLIENT_CFLAGS": client_flags("--cflags"), "MYSQLCLIENT_LDFLAGS": client_flags("--libs")}
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     packages = project["optional-dependencies"]["mysql-tests"]
     # Not the project with that extra, so that no other package changes while other tests use the environment.
     pip = [sys.executable, "-m", "pip", "install", "--quiet", *packages, "--constraint", ".ci/constraints.txt"]
-    sys.exit(subprocess.call(pip, cwd=ROOT, env={**flags, **os.environ}))
+    sys.exit(subprocess.call(pip, cwd=ROOT, env={**build_flags(), **os.environ}))
 
 
 if __name__ == "__main__":

@@ -15,6 +15,7 @@ import redis
 from django.core.checks import CheckMessage
 from django.core.exceptions import ImproperlyConfigured
 
+from dref_django.backends import get_backend
 from dref_django.backends.base import Params
 from dref_django.backends.redis import RedisBackend
 from dref_django.backends.redis.options import Server
@@ -79,6 +80,13 @@ def test_no_error_quotes_a_misplaced_password(options: dict[str, Any]) -> None:
     with pytest.raises(ImproperlyConfigured) as raised:
         server_of(**{"URL": NOWHERE_REDIS, **options})
     assert "sesame" not in "".join(traceback.format_exception(raised.value))
+
+
+def test_error_about_the_whole_setting_quotes_no_sentinel(settings) -> None:
+    settings.DREF_BACKEND = {"OPTIONS": {"SENTINELS": [("127.0.0.1", 26379, "sesame")]}}
+    with pytest.raises(ImproperlyConfigured, match="the key 'BACKEND'") as raised:
+        get_backend()
+    assert "sesame" not in str(raised.value)
 
 
 def test_url_is_taken_apart() -> None:

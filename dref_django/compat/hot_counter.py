@@ -11,6 +11,7 @@ from dref_django.core.clock import Duration
 from dref_django.core.deprecation import warn_deprecated
 from dref_django.refs.counter import BufferedCounter
 from dref_django.refs.internal import incrementing_unbuffered
+from dref_django.streams.callback_owners import internal
 from dref_django.streams.callbacks import call_back
 from dref_django.streams.stream import Stream
 
@@ -68,7 +69,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
         yield from super()._count(amount)
         if not self._has_counted:
             self._has_counted = True
-            call_back(self._add_up_now)  # for those who only watch the counter
+            call_back(internal(self._add_up_now))  # for those who only watch the counter
 
     def _run(self, flow: Flow[R]) -> R:
         refuse_running_loop()

@@ -32,6 +32,7 @@ from dref_django.rollouts.flag import Flag
 from dref_django.rollouts.rollout import Reason
 from dref_django.rollouts.values import aplain_value, is_setting
 from dref_django.rollouts.visitor import Visitor, avisitor_of, visitor_of
+from dref_django.streams.callback_owners import internal
 
 from . import policy
 from .callers import Service, authenticate, caller_endpoint
@@ -200,7 +201,7 @@ class _Watch:
 
     def __init__(self, ref: DRef[Any], loop: asyncio.AbstractEventLoop) -> None:
         self.streams: set[asyncio.Event] = set()
-        self.subscription = ref.on_change(lambda _: loop.call_soon_threadsafe(self._wake))
+        self.subscription = ref.on_change(internal(lambda _: loop.call_soon_threadsafe(self._wake)))
 
     def _wake(self) -> None:
         for changed in self.streams:

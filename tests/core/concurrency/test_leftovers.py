@@ -2,6 +2,8 @@
 
 import io
 import queue
+import threading
+from contextlib import ExitStack, suppress
 
 import pytest
 from django.core.management import call_command
@@ -9,7 +11,11 @@ from django.db import connection
 from django.urls import get_urlconf, set_urlconf
 from django.utils import timezone, translation
 
-from dref_django import Counter, Log
+from dref_django import Counter, Election, Flag, LockLost, Log, schedule, start_schedules
+from dref_django.backends import get_backend
+from dref_django.locks.inspection import break_lock
+from dref_django.rollouts.flag import on_flag_change
+from dref_django.schedules.background import stop_schedules
 from tests.support.own_logs import empty_store, own_logs  # noqa: F401
 from tests.support.patience import PATIENCE
 from tests.support.successive_jobs import KINDS
@@ -50,6 +56,65 @@ def test_lone_callback_keeps_what_it_activates_once():
         for _ in range(5):
             orders.increment()
             assert languages.get(timeout=PATIENCE) == "de"
+
+
+def test_lone_callback_keeps_it_across_its_refs():
+    languages = queue.SimpleQueue()
+    handle = activating_once(languages)
+    orders = Counter("orders")
+    refunds = Counter("refunds")
+    with orders.on_change(handle), refunds.on_change(handle):
+        orders.increment()
+        assert languages.get(timeout=PATIENCE) == "de"
+        refunds.increment(2)
+        assert languages.get(timeout=PATIENCE) == "de"
+
+
+def test_lone_callback_keeps_it_across_its_flags():
+    languages = queue.SimpleQueue()
+    flags = [Flag("first"), Flag("second")]
+
+    def handle(flag):
+        if flag is flags[0]:
+            translation.activate("de")
+        languages.put(translation.get_language())
+
+    with ExitStack() as stack:
+        for subscription in on_flag_change(handle, flags):
+            stack.enter_context(subscription)
+        for flag in flags:
+            flag.set(True)
+            assert languages.get(timeout=PATIENCE) == "de"
+
+
+def test_lone_callback_keeps_it_beside_a_scheduler():
+    languages = queue.SimpleQueue()
+    has_run = threading.Event()
+    orders = Counter("orders")
+    schedule(every=3600, name="report")(has_run.set)
+    with orders.on_change(activating_once(languages)), ExitStack() as stack:
+        orders.increment()
+        assert languages.get(timeout=PATIENCE) == "de"
+        start_schedules()
+        stack.callback(stop_schedules)
+        call_command("dref", "schedules", "--run", "report", stdout=io.StringIO())
+        assert has_run.wait(PATIENCE)
+        orders.increment()
+        assert languages.get(timeout=PATIENCE) == "de"
+
+
+def test_on_lost_keeps_what_its_election_has_activated():
+    languages = queue.SimpleQueue()
+    election = Election(
+        "importer",
+        on_elected=lambda _: translation.activate("de"),
+        on_lost=lambda: languages.put(translation.get_language()),
+    )
+    with suppress(LockLost), election.lead():
+        break_lock("importer", kind="election")
+        get_backend().on_doubt()  # renews now
+        language = languages.get(timeout=PATIENCE)
+    assert language == "de"
 
 
 def test_consumer_keeps_what_it_activates_once():

@@ -86,6 +86,14 @@ class TestCommitHooks:
         assert seen == [15]
         assert views.get() == 0
 
+    def test_later_hook_can_change_a_row_that_was_created_again(self, articles):
+        articles.create(pk=1, views=15)
+        with transaction.atomic(articles.db):
+            articles.delete()
+            article = articles.create(pk=1)
+            transaction.on_commit(article.views.increment, articles.db)
+        assert article.views.get() == 1
+
     def test_later_hook_can_reuse_the_key(self, articles):
         articles.create(pk=1, views=15)
         with transaction.atomic(articles.db):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
+from types import MethodType
 from typing import Any
 
 from dref_django.core.concurrency.leftovers import reset_thread
@@ -35,11 +36,25 @@ def call_as_owner(callback: Callable[..., Any], *args: Any) -> Any:
     """Calls a callback, after resetting the thread if another owner used it last. Runs on the callback thread."""
     global _last_owner
     owner = callback.owner if type(callback) is Owned else callback
-    is_same = _last_owner is not None and _last_owner() is owner
-    if owner is not None and not is_same:
+    if owner is not None and not _was_last(owner):
         reset_thread()
-        try:
-            _last_owner = weakref.ref(owner)  # it may refer to a lock, which is released when it is collected
-        except TypeError:  # a callable with __slots__
-            _last_owner = lambda: owner  # noqa: E731
+        _last_owner = _reference_to(owner)
     return callback(*args)
+
+
+def _was_last(owner: object) -> bool:
+    if _last_owner is None:
+        return False
+    if type(owner) is MethodType:  # each access to a method creates a new object
+        return owner == _last_owner()
+    return owner is _last_owner()
+
+
+def _reference_to(owner: object) -> Callable[[], object]:
+    """Returns a reference that is weak if possible: the owner may hold a lock that its collection would release."""
+    try:
+        if type(owner) is MethodType:
+            return weakref.WeakMethod(owner)
+        return weakref.ref(owner)
+    except TypeError:  # it has __slots__
+        return lambda: owner

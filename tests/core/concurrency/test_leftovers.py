@@ -70,6 +70,27 @@ def test_lone_callback_keeps_it_across_its_refs():
         assert languages.get(timeout=PATIENCE) == "de"
 
 
+class Mailer:
+    def __init__(self):
+        self.languages = queue.SimpleQueue()
+
+    def handle(self, change):
+        activating_once(self.languages)(change)
+
+
+@pytest.mark.parametrize("is_same_instance", [True, False])
+def test_method_keeps_it_only_for_its_own_instance(is_same_instance):
+    first = Mailer()
+    second = first if is_same_instance else Mailer()
+    orders = Counter("orders")
+    refunds = Counter("refunds")
+    with orders.on_change(first.handle), refunds.on_change(second.handle):
+        orders.increment()
+        assert first.languages.get(timeout=PATIENCE) == "de"
+        refunds.increment(2)
+        assert (second.languages.get(timeout=PATIENCE) == "de") is is_same_instance
+
+
 def test_lone_callback_keeps_it_across_its_flags():
     languages = queue.SimpleQueue()
     flags = [Flag("first"), Flag("second")]

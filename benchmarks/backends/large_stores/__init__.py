@@ -15,7 +15,7 @@ from typing import Final
 
 from benchmarks import harness
 
-from .measuring import BACKENDS, FEW, KINDS, Figure
+from .measuring import BACKENDS, FEW, Figure
 
 GROWS: Final = 0.5
 """Above this ratio, the processor's caches and noise can be the cause."""
@@ -29,18 +29,7 @@ def main() -> None:
         if child.returncode:
             sys.exit(child.returncode)
         figures += [Figure(*json.loads(line)) for line in lines]
-    harness.table((f"lowest ratio to the speed beside {FEW:,}", "operations", *BACKENDS), summary(figures))
     show([figure for figure in figures if figure.ratio <= GROWS], "operations that grow")
-
-
-def summary(figures: list[Figure]) -> list[tuple[str, ...]]:
-    rows = []
-    for kind in KINDS.values():
-        own = [figure for figure in figures if figure.beside == kind.label()]
-        worst = [min((each.ratio for each in own if each.backend == backend), default=0) for backend in BACKENDS]
-        operations = len({figure.operation for figure in own})
-        rows.append((kind.label(), str(operations), *(shown(ratio) if ratio else "" for ratio in worst)))
-    return rows
 
 
 def show(figures: list[Figure], title: str) -> None:

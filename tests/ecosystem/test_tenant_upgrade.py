@@ -1,7 +1,8 @@
-"""What 0.9.1 stored under `public/` for tenants' rows is reported, and the lines of the upgrade notes move it."""
+"""What 0.9.1 stored under `public/` for tenants' rows is reported, and the script of the upgrade notes moves it."""
 
-from tests.ecosystem.tenant_site import MODELS, example, tenant_site
+from tests.ecosystem.tenant_site import MODELS, tenant_site
 from tests.releases.stores import unpack
+from tests.support.examples import ROOT
 
 WRITE = """
     import asyncio, dref_django
@@ -64,7 +65,7 @@ MOVE = """
 
 def test_values_are_moved_if_their_tenant_is_certain_and_listed_if_not(tmp_path, redis_server, postgres_server):
     release = unpack("74ce0821", "package", tmp_path / "release")
-    (tmp_path / "move.py").write_text(example("docs/reference/upgrading.md", "Values under public/"))
+    (tmp_path / "move.py").write_text((ROOT / "docs/reference/move.py").read_text())
     with tenant_site(tmp_path, redis_server.url, postgres_server.url, tree=release) as site:
         site.run(WRITE, release)
         site.run(MOVE)
@@ -128,6 +129,6 @@ AFTER_DELETIONS = """
 
 def test_value_is_left_if_another_tenant_may_have_deleted_its_row(tmp_path, redis_server, postgres_server, monkeypatch):
     monkeypatch.setitem(MODELS, "shop", MODELS["shop"].rstrip() + MORE_MODELS)
-    (tmp_path / "move.py").write_text(example("docs/reference/upgrading.md", "Values under public/"))
+    (tmp_path / "move.py").write_text((ROOT / "docs/reference/move.py").read_text())
     with tenant_site(tmp_path, redis_server.url, postgres_server.url) as site:
         site.run(AFTER_DELETIONS)

@@ -19,6 +19,7 @@ from dref_django import DRef, Flag
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url
 from tests.admin.forms import Form
+from tests.admin.page_text import words
 from tests.fields.shop.models import Offer
 
 pytestmark = pytest.mark.django_db
@@ -40,13 +41,6 @@ def stored():
         Laden.preis.set(Decimal(50))
         Laden.kasse.roll_out(percent=10, groups=["vip"], staff=True, exclude_users=[987])
         yield
-
-
-def words(response):
-    """The text of the page's own content, without the frame of Django's admin."""
-    content = response.content.decode().partition('<div id="content-main"')[2].partition("<!-- END Content -->")[0]
-    labels = re.findall(r'(?:aria-label|class="dref-button" value)="([^"]*)"', content)
-    return " ".join(unescape(" ".join([re.sub(r"^[^>]*>|<[^>]*>", " ", content), *labels])).split())
 
 
 @pytest.mark.parametrize("language", ["ja", "zh-hans"])

@@ -10,7 +10,7 @@ from dref_django.refs import catalog, history
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT
 from tests.admin.forms import Form
-from tests.admin.test_languages import words
+from tests.admin.page_text import words
 from tests.fields.shop.models import Article
 from tests.management.conftest import dref
 

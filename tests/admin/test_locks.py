@@ -14,7 +14,7 @@ from django.test import Client
 from dref_django import Election, LockLost, lock
 from dref_django.locks.inspection import lock_info
 from tests.admin.conftest import ROOT, ClientOf, break_url
-from tests.admin.test_refs import text_of
+from tests.admin.page_text import text_of
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 

@@ -17,16 +17,13 @@ from dref_django.backends import Backend
 from dref_django.core.commands import Write
 from dref_django.refs.history import journal
 from tests.admin.conftest import ROOT, ClientOf, change_url
+from tests.admin.page_text import text_of
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("any_backend")]
 
 
 def anything(name: str, **options: Any) -> DRef[Any]:
     return DRef(name, None, **options)
-
-
-def text_of(response: Any) -> str:
-    return str(response.content.decode())
 
 
 def names(response: Any, *, unset: bool = False) -> list[str]:

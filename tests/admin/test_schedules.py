@@ -15,8 +15,8 @@ from dref_django import schedule
 from dref_django.schedules import declared, records, undeclared
 from dref_django.schedules.scheduler import Scheduler
 from tests.admin.conftest import ROOT, ClientOf
-from tests.admin.test_refs import text_of
-from tests.schedules.test_trouble import hanging
+from tests.admin.page_text import text_of
+from tests.schedules.trouble import hanging
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 

@@ -17,7 +17,7 @@ from dref_django import Counter, DRef
 from dref_django.admin.sparkline import HEIGHT, MARGIN, WIDTH, Sparkline, sparkline
 from dref_django.refs.history import TOO_LARGE, Record
 from tests.admin.conftest import change_url
-from tests.admin.test_refs import text_of
+from tests.admin.page_text import text_of
 
 LEFT, RIGHT = f"{MARGIN}.0", f"{WIDTH - MARGIN}.0"
 LOW, MIDDLE, HIGH = f"{HEIGHT - MARGIN}.0", f"{HEIGHT / 2:.1f}", f"{MARGIN}.0"

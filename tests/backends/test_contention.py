@@ -1,5 +1,7 @@
 """Many writers on one ref: nothing lost, all finish; and what one process costs the server."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 from __future__ import annotations
 
 import asyncio
@@ -17,34 +19,11 @@ from asgiref.sync import async_to_sync
 from dref_django import Conflict, Counter, DRef
 from dref_django.backends import Backend, Params, base
 from dref_django.backends.memory import MemoryBackend
-from dref_django.backends.postgres import PostgresBackend
-from dref_django.backends.redis import RedisBackend
 from dref_django.refs import ref as refs
+from tests.backends.crowds import crowd, url  # noqa: F401
 from tests.support.crowd import Crowd, on_threads, update
 from tests.support.effort import repeats
 from tests.support.scripted import PATIENCE
-
-
-@pytest.fixture
-def crowd(served_backend: Backend, request: pytest.FixtureRequest) -> Crowd:
-    """Processes on the same backend as the test."""
-    params = served_backend.params
-    setting = {"BACKEND": "raft", "KEY_PREFIX": params.key_prefix, "OPTIONS": dict(params.options)}
-    match served_backend:
-        case RedisBackend():
-            return Crowd({**setting, "BACKEND": "redis"}, {})
-        case PostgresBackend():
-            setting = {**setting, "BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "pg"}}
-            return Crowd(setting, {"DREF_TEST_POSTGRES_URL": url(served_backend, request)})
-        case _:
-            return Crowd(setting, {})
-
-
-def url(backend: Backend, request: pytest.FixtureRequest) -> str:
-    if "postgres" not in type(backend).__module__:
-        return str(request.getfixturevalue("redis_server").url)
-    server = str(request.getfixturevalue("postgres_server").url)
-    return server.rpartition("/")[0] + "/" + str(backend.params.options["DATABASE_ALIAS"])
 
 
 @pytest.mark.trial

@@ -10,7 +10,7 @@ from dref_django.backups import backup
 from dref_django.backups.file import Footer
 from dref_django.core.commands import Add, Delete, Read, Write
 from dref_django.fields.databases import aliases
-from tests.fields.mirror.test_flusher import forget
+from tests.fields.mirror.flushers import forget
 from tests.fields.shop.models import Article
 from tests.management.conftest import dref
 from tests.support.patience import FOR_EVER

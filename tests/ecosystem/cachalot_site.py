@@ -8,8 +8,8 @@ from django.contrib.auth.models import Group
 from django.core.management import call_command
 
 from dref_django.live.policy import AsRendered
-from tests.live.access.test_as_rendered import Visitor
-from tests.live.access.test_current_tenant import in_thread, names
+from tests.live.access.rendered_site import Visitor
+from tests.live.access.tenant_site import in_thread, names
 
 
 def set_tenant(get_response):

@@ -10,7 +10,7 @@ import django
 from django.conf import settings
 
 settings.configure(
-    SECRET_KEY="only-for-tests", ALLOWED_HOSTS=["*"], ROOT_URLCONF="tests.live.access.test_as_rendered",
+    SECRET_KEY="only-for-tests", ALLOWED_HOSTS=["*"], ROOT_URLCONF="tests.live.access.rendered_site",
     DREF_BACKEND="memory", STATIC_URL="/static/",
     INSTALLED_APPS=[
         "django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions", "cachalot", "dref_django"

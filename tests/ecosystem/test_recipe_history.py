@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.recipes.test_beside_a_site import started
+from tests.recipes.whole_site import started
 from tests.support.patience import PATIENCE
 
 HISTORY = """

@@ -9,9 +9,9 @@ from django_otp.plugins.otp_static.models import StaticDevice
 from django_session_timeout.middleware import SESSION_TIMEOUT_KEY
 
 from tests import settings as plain_settings
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark  # noqa: F401
-from tests.live.access.test_background_requests import data_of, refresh
-from tests.live.access.test_handshake import Recording, on_both_servers, socket, watch
+from tests.live.access.background_requests import data_of, refresh
+from tests.live.access.handshakes import Recording, on_both_servers, socket, watch
+from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
 from tests.live.conftest import _isolated  # noqa: F401
 
 

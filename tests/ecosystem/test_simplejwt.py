@@ -6,12 +6,12 @@ from rest_framework_simplejwt.models import TokenUser
 from rest_framework_simplejwt.tokens import AccessToken
 
 from dref_django.live.policy import AsRendered
-from tests.live.access import test_handshake
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark  # noqa: F401
-from tests.live.access.test_handshake import Recording, socket, watch
+from tests.live.access import handshakes
+from tests.live.access.handshakes import Recording, socket, watch
+from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
 from tests.live.conftest import _isolated  # noqa: F401
 
-install = test_handshake.install
+install = handshakes.install
 
 
 @pytest.fixture

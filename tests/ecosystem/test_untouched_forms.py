@@ -19,7 +19,7 @@ from rest_framework.test import APIRequestFactory
 from dref_django.fields.admin import DRefAdminMixin
 from dref_django.testing import isolate
 from tests.admin.forms import Form
-from tests.ecosystem.test_rest_framework import serializer_of
+from tests.ecosystem.model_serializers import serializer_of
 from tests.ecosystem.twins.kinds import FIELDS, LABELS
 from tests.ecosystem.twins.models import CASES, Kinds
 

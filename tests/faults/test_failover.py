@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.backends.redis.test_sentinel import Sentinel
+from tests.backends.redis.sentinels import Sentinel
 from tests.faults.labs import TIMEOUT, RedisLab
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

@@ -12,7 +12,7 @@ from dref_django.core.clock import clock
 from dref_django.refs.flush_parts import PART_SIZE
 from dref_django.refs.ref import values_of
 from dref_django.refs.write_behind import write_behind
-from tests.backends.redis.test_delivery import short_wait_for_replicas
+from tests.backends.redis.replica_waits import short_wait_for_replicas
 from tests.faults.time_limits import time_limit
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER

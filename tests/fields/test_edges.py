@@ -26,6 +26,7 @@ from dref_django.fields.admin import DRefAdminMixin
 from dref_django.testing import isolate
 from tests.fields.counted import sent
 from tests.fields.shop.models import Article, Mood, Page, Pinned, Review, Topic
+from tests.fields.unchanged_forms import shown
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Article]
@@ -120,18 +121,6 @@ class ArticleForm(_ModelForm):
     class Meta:
         model = Article
         fields = ("title", "views", "featured", "mood", "label")
-
-
-def shown(form: forms.BaseForm) -> dict[str, str]:
-    """What a browser sends back from the form unchanged."""
-    data: dict[str, str] = {}
-    for bound in form:
-        for name, value in ((bound.html_name, bound.value()), (bound.html_initial_name, bound.value())):
-            if bound.field.__class__.__name__ == "FlagFormField" and name == bound.html_name:
-                data |= {name: "on"} if value else {}
-            else:
-                data[name] = "" if value is None else str(value)
-    return data
 
 
 class TestForms:

@@ -6,9 +6,9 @@ import textwrap
 
 import pytest
 
+from tests.fields.conversion_steps import COLUMN, COPY, DROP, FINISH, REF
 from tests.fields.removal import add_the_pages_function, convert_by_the_page
 from tests.fields.site import Site
-from tests.fields.test_migration_guard import COLUMN, COPY, DROP, FINISH, REF
 from tests.releases.stores import new_database
 from tests.support.patience import PATIENCE
 

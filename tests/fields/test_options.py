@@ -20,7 +20,7 @@ from dref_django.fields import DRefCounterField, DRefField, DRefFlagField
 from dref_django.fields.admin import DRefAdminMixin
 from dref_django.fields.checks import check_fields
 from tests.fields.shop.models import Article, Author, Ticket
-from tests.fields.test_edges import shown
+from tests.fields.unchanged_forms import shown
 
 if TYPE_CHECKING:
     _TicketAdmin = admin.ModelAdmin[Ticket]

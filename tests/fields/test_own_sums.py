@@ -19,8 +19,8 @@ from dref_django.streams import recent
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock, isolate
 from tests.fields.counted import sent
+from tests.fields.lone_rows import change_elsewhere, release, show
 from tests.fields.shop.models import Article
-from tests.fields.test_lone_rows import change_elsewhere, release, show
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.servers import RedisServer

@@ -12,7 +12,7 @@ from rest_framework import throttling as theirs
 from rest_framework.exceptions import Throttled
 
 from dref_django.limits import throttling as ours
-from tests.limits.test_throttling import codes, get, view_with
+from tests.limits.throttled_views import codes, get, view_with
 
 RATES = {"anon": "100/min", "user": "100/min", "wide": "100/min", "tight": "3/min"}
 LIMITED = [200] * 3 + [429] * 2

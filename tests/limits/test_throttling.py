@@ -3,19 +3,17 @@
 import sys
 
 import pytest
-from django.contrib.auth.models import User
 from django.core.cache import caches
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.decorators import method_decorator
 from rest_framework.decorators import api_view
 from rest_framework.response import Response
-from rest_framework.test import APIRequestFactory, force_authenticate
-from rest_framework.views import APIView
 
 from dref_django import limit
 from dref_django.limits import catalog, throttling
 from dref_django.limits.throttling import AnonRateThrottle, ScopedRateThrottle, SimpleRateThrottle, UserRateThrottle
+from tests.limits.throttled_views import codes, get, view_with
 
 RATES = {"anon": "1/min", "user": "2/min, 3/day", "uploads": "1/5m", "free": None}
 
@@ -25,21 +23,6 @@ def _rates(settings, clock):
     settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES}
     settings.DREF_LIMITS = {}
     throttling._limit.cache_clear()
-
-
-def view_with(*classes, **attributes):
-    attributes |= {"throttle_classes": classes, "get": lambda self, request: Response()}
-    return type("Api", (APIView,), attributes).as_view()
-
-
-def get(view, user=None, **meta):
-    request = APIRequestFactory().get("/", **meta)
-    force_authenticate(request, user and User(pk=user))
-    return view(request)
-
-
-def codes(view, *users, **meta):
-    return [get(view, user, **meta).status_code for user in users]
 
 
 def test_anonymous_visitors():

@@ -9,7 +9,7 @@ import pytest
 from dref_django.backends import Backend
 from dref_django.backends.base import Params
 from dref_django.backends.memory import MemoryBackend
-from tests.backends.test_contention import crowd  # noqa: F401 -- a fixture
+from tests.backends.crowds import crowd  # noqa: F401 -- a fixture
 from tests.linearizability import Operation, Ref, check, load
 from tests.support.crowd import Crowd, play_here
 from tests.support.kinds import installed

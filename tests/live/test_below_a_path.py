@@ -12,8 +12,8 @@ from django.urls import include, path, set_script_prefix
 from dref_django import Flag
 from dref_django.asgi import get_asgi_application
 from dref_django.live.sse import events
+from tests.live.asgi_sockets import Chat
 from tests.live.client import ORIGIN, TIMEOUT
-from tests.live.test_asgi import Chat
 
 pytestmark = pytest.mark.asyncio
 

@@ -1,50 +1,29 @@
 """OFREP: what the protocol's document says about requests and answers, and who may ask for what."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator, Iterator
-from typing import Any, cast
+from collections.abc import AsyncGenerator
+from typing import cast
 from unittest import mock
 
 import pytest
 from django.contrib.auth.models import User
 from django.test import AsyncClient, Client, override_settings
-from django.urls import include, path
 
 from dref_django import Counter, DRef, Flag
 from dref_django.live.ofrep import MAX_BODY, REFETCH
-from dref_django.live.policy import Policy
 from dref_django.rollouts.visitor import COOKIE
-from dref_django.testing import isolate
-from tests.rollouts.test_visitor import MIDDLEWARE
+from tests.live.ofrep_site import FLAGS, ask, flags  # noqa: F401
+from tests.rollouts.middleware import MIDDLEWARE
 
 pytestmark = pytest.mark.django_db
-
-FLAGS = "/ofrep/v1/evaluate/flags"
-
-urlpatterns = [path("", include("dref_django.live.ofrep"))]
-
-
-class ShopPolicy(Policy):
-    def allows(self, user: Any, ref_name: str, action: str) -> bool:
-        return (action == "watch" and ref_name.startswith("shop-")) or super().allows(user, ref_name, action)
 
 
 def attributes(request):
     return {"plan": request.user.plan}
-
-
-@pytest.fixture(autouse=True)
-def flags() -> Iterator[dict[str, Flag]]:
-    site = {"ROOT_URLCONF": __name__, "MIDDLEWARE": MIDDLEWARE, "DREF_POLICY": f"{__name__}.ShopPolicy"}
-    with isolate(), override_settings(**site):
-        yield {name: Flag(name) for name in ("shop-checkout", "shop-search", "secret")}
-
-
-def ask(client: Client, url: str = FLAGS, key: str = "", **headers: str) -> Any:
-    body = {"context": {"targetingKey": key} if key else {}}
-    return client.post(url, body, content_type="application/json", headers=headers)
 
 
 class TestAnswers:

@@ -21,8 +21,8 @@ from dref_django import Counter, DRef, Flag
 from dref_django.live.callers import Service
 from dref_django.live.policy import Policy
 from dref_django.testing import isolate
-from tests.live.test_ofrep import FLAGS, ask
-from tests.rollouts.test_visitor import MIDDLEWARE
+from tests.live.ofrep_site import FLAGS, ask
+from tests.rollouts.middleware import MIDDLEWARE
 from tests.support.patience import PATIENCE
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -1,8 +1,8 @@
 """The manual's router function serves the project's websockets and ours."""
 
 from dref_django.asgi import get_asgi_application
+from tests.live.asgi_sockets import socket
 from tests.live.client import TIMEOUT, Client
-from tests.live.test_asgi import socket
 from tests.support.examples import BLOCK, ROOT
 
 

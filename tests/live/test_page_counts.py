@@ -6,17 +6,8 @@ from typing import Any
 
 from dref_django import Counter, Presence
 from dref_django.live.page_counts import counts
-from dref_django.live.policy import Policy
 from tests.live.client import Client
-from tests.live.delivery.test_fanout import eventually
-
-
-class Open(Policy):
-    def allows(self, user: Any, ref_name: str, action: str) -> bool:
-        return True
-
-    def allows_prefix(self, user: Any, prefix: str, action: str) -> bool:
-        return True
+from tests.live.delivery.waiting import eventually
 
 
 def dropped(reason: str) -> int:
@@ -24,7 +15,7 @@ def dropped(reason: str) -> int:
 
 
 async def test_sockets_subscriptions_and_rooms_are_those_of_now(settings: Any) -> None:
-    settings.DREF_POLICY = "tests.live.test_page_counts.Open"
+    settings.DREF_POLICY = "tests.live.policies.Open"
     async with Client() as first, Client() as second:
         for client in (first, second):
             await client.expect("hello")

@@ -8,7 +8,7 @@ from django.core import checks
 from django.test import Client
 
 from dref_django.live import callers
-from tests.live.test_ofrep import FLAGS, ask, flags  # noqa: F401
+from tests.live.ofrep_site import FLAGS, ask, flags  # noqa: F401
 
 pytestmark = pytest.mark.django_db
 

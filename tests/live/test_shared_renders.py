@@ -20,7 +20,7 @@ from django.utils import timezone
 
 from dref_django.asgi import get_asgi_application
 from dref_django.live import shared_renders
-from tests.live.access.test_as_rendered import Visitor, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import Visitor, pytestmark  # noqa: F401
 from tests.live.client import TIMEOUT
 
 CONTENT = "{{ user }} {{ request.user }} {{ messages|join:'' }} {{ request.COOKIES }} {% csrf_token %}{{ csrf_token }}"

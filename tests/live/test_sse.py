@@ -1,9 +1,5 @@
 """Server-Sent Events: the stream of the websocket from a plain async view, under the same rights."""
 
-import asyncio
-import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -12,7 +8,6 @@ from django.conf import settings as django_settings
 from django.contrib.auth import get_user_model
 from django.contrib.auth.models import Permission
 from django.contrib.sessions.backends.db import SessionStore
-from django.http import StreamingHttpResponse
 from django.middleware.gzip import GZipMiddleware
 from django.test import AsyncRequestFactory, RequestFactory
 from django.test import Client as HttpClient
@@ -21,56 +16,10 @@ from django.utils.functional import SimpleLazyObject
 from dref_django import Counter, DRef
 from dref_django.live.sse import events
 from dref_django.testing import ManualClock
-from tests.live.client import TIMEOUT, Person
+from tests.live.client import Person
+from tests.live.event_streams import Events, listening
 
 pytestmark = pytest.mark.asyncio
-
-
-class Events:
-    """What an EventSource is told."""
-
-    def __init__(self, response: StreamingHttpResponse) -> None:
-        self._chunks: AsyncIterator[Any] = response.streaming_content  # type: ignore[assignment]
-        self.last_id = ""
-        self.ids = 0
-
-    async def close(self) -> None:
-        await self._chunks.aclose()  # type: ignore[attr-defined]
-
-    async def hear(self) -> dict[str, Any]:
-        while True:
-            async with asyncio.timeout(TIMEOUT):
-                chunk = (await anext(self._chunks)).decode()
-            fields = dict(line.split(": ", 1) for line in chunk.splitlines() if ": " in line)
-            self.last_id = fields.get("id", self.last_id)
-            self.ids += "id" in fields
-            if "data" in fields:
-                message: dict[str, Any] = json.loads(fields["data"])
-                return message
-
-    async def expect(self, type_: str, **fields: Any) -> dict[str, Any]:
-        async with asyncio.timeout(TIMEOUT):  # each ping would start the wait anew
-            while (message := await self.hear())["type"] == "ping" != type_:
-                pass
-        assert {"type": type_, **fields}.items() <= message.items(), message
-        return message
-
-
-@asynccontextmanager
-async def listening(query: str, user: Any = None, *, session: Any = None, **headers: str) -> AsyncIterator[Events]:
-    request = AsyncRequestFactory().get(f"/dref/events/?{query}", headers=headers)
-    request.user = user
-    if session is not None:
-        request.session = session
-    response = await events(request)
-    assert isinstance(response, StreamingHttpResponse), response
-    assert response["Content-Type"] == "text/event-stream"
-    stream = Events(response)
-    try:
-        await stream.expect("hello")
-        yield stream
-    finally:
-        await stream.close()
 
 
 async def test_brings_the_snapshot_then_every_change() -> None:

@@ -9,7 +9,7 @@ import pytest
 from dref_django.locks.inspection import lock_info
 from tests.lock_faults.conftest import Site
 from tests.lock_faults.holders import Holder
-from tests.locks.test_entering import until_awaited
+from tests.locks.observing import until_awaited
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable
-from typing import NamedTuple
 
 import psycopg
 import pytest
@@ -18,31 +17,12 @@ from dref_django.core.commands import Inspect, Status
 from dref_django.locks.inspection import lock_info
 from tests.lock_faults.conftest import Site, url_of
 from tests.lock_faults.holders import Holder
+from tests.lock_faults.passages import Passage, faults
 from tests.support.effort import repeats
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.trial
-
-
-class Passage(NamedTuple):
-    """One holder's time inside, on the clock that all processes of the host share."""
-
-    token: int
-    entered: float
-    left: float
-
-
-def faults(history: Iterable[Passage]) -> list[str]:
-    """Two holders at once, a token twice, work under an older token after a newer one worked."""
-    found = []
-    ordered = sorted(history, key=lambda passage: passage.entered)
-    for earlier, later in itertools.pairwise(ordered):
-        if later.entered < earlier.left:
-            found.append(f"two holders at once: {earlier} and {later}")
-        if later.token <= earlier.token:
-            found.append(f"token does not rise: {earlier} before {later}")
-    return found
 
 
 class TestChecker:

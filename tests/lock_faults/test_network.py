@@ -8,7 +8,7 @@ import redis
 from dref_django.backends.redis.keys import Keys
 from dref_django.core.clock import clock
 from tests.lock_faults.conftest import Gap, OwnServer, Site
-from tests.locks.test_entering import until_awaited
+from tests.locks.observing import until_awaited
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy

@@ -11,8 +11,8 @@ from django.test.utils import isolate_apps
 
 from dref_django import FencedModel, fence, lock
 from dref_django.locks.inspection import break_lock
+from tests.recipes.manual import example
 from tests.recipes.races import Pause, watch_rows
-from tests.recipes.test_killed_holder import example
 from tests.support.on_mysql import new_database
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

@@ -8,7 +8,7 @@ from django.db import DatabaseError, transaction
 
 from dref_django import Counter, LockLost, lock
 from dref_django.testing import isolate
-from tests.locks.test_entering import is_free
+from tests.locks.observing import is_free
 
 pytestmark = pytest.mark.django_db(transaction=True, available_apps=["dref_django"])
 

@@ -14,7 +14,7 @@ from dref_django.backends import Backend
 from dref_django.locks.inspection import abreak_lock, alock_info, alocks, break_lock, lock_info, locks
 from dref_django.locks.renewal import renewer_of
 from tests.locks.conftest import InThread
-from tests.locks.test_entering import until_awaited
+from tests.locks.observing import until_awaited
 from tests.support.patience import PATIENCE
 
 pytestmark = pytest.mark.usefixtures("backend")

@@ -23,8 +23,8 @@ from dref_django.locks.inspection import abreak_lock, break_lock
 from dref_django.locks.lease import Grant
 from dref_django.locks.renewal import renewer_of
 from tests.locks.conftest import InThread
+from tests.locks.observing import is_free, together
 from tests.locks.scripted import ScriptedBackend, once
-from tests.locks.test_entering import is_free, together
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.shared_clock import SharedClock

@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import threading
-from collections.abc import Callable
 
 import pytest
 from pytest_django.fixtures import Settings
@@ -15,7 +14,8 @@ from dref_django import DRef, LockLost, LockTimeout, backends, lock
 from dref_django.backends import Backend
 from dref_django.locks.inspection import break_lock, lock_info
 from dref_django.locks.renewal import renewer_of
-from tests.locks.test_entering import is_free
+from tests.locks.forking import in_child
+from tests.locks.observing import is_free
 from tests.support.children import Child
 from tests.support.forked import run
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -31,25 +31,6 @@ settings.DREF_BACKEND = SETTING
 django.setup()
 from dref_django import Unavailable, lock
 """
-
-
-def in_child(action: Callable[[], object]) -> str:
-    """What `action` does in a forked child: "ok" or the error."""
-    reading, writing = os.pipe()
-    pid = os.fork()
-    if pid == 0:
-        try:
-            action()
-            os.write(writing, b"ok")
-        except BaseException as error:
-            os.write(writing, repr(error).encode())
-        finally:
-            os._exit(0)
-    os.close(writing)
-    with os.fdopen(reading, "rb") as pipe:
-        told = pipe.read().decode()
-    os.waitpid(pid, 0)
-    return told
 
 
 @pytest.mark.usefixtures("backend")

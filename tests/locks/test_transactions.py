@@ -16,7 +16,7 @@ from dref_django.core.hooks import transaction_end
 from dref_django.locks.inspection import break_lock, lock_info, locks
 from tests.app.models import Order
 from tests.locks.conftest import InThread
-from tests.locks.test_entering import is_free
+from tests.locks.observing import is_free, until_free
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.shared_clock import SharedClock
@@ -26,10 +26,6 @@ pytestmark = [
     pytest.mark.usefixtures("backend"),
     pytest.mark.parametrize("kind", ["memory", "redis"]),
 ]
-
-
-def until_free(name: str) -> None:
-    wait_until(lambda: is_free(name), f"{name!r} to be free", PATIENCE)
 
 
 @pytest.mark.usefixtures("clock")

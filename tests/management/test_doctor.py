@@ -13,12 +13,10 @@ from dref_django.backends import Backend
 from dref_django.management.dref import listeners
 from dref_django.streams.hub import get_hub
 from tests.management.conftest import dref
-from tests.settings import NOWHERE_REDIS
+from tests.management.unreachable import NOWHERE
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.probes import patient_probes  # noqa: F401
-
-NOWHERE = {"BACKEND": "redis", "TIMEOUT": 0.3, "OPTIONS": {"URL": NOWHERE_REDIS}}
 
 
 def ids(*arguments: str) -> set[str]:

@@ -1,7 +1,7 @@
 """`doctor` shows the messages that SILENCED_SYSTEM_CHECKS lists, but does not fail on them."""
 
 from tests.management.conftest import dref
-from tests.management.test_doctor import NOWHERE
+from tests.management.unreachable import NOWHERE
 from tests.support.servers import RedisServer
 
 

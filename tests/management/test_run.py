@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import sys
@@ -19,59 +18,16 @@ from dref_django.backends.redis import RedisBackend
 from dref_django.locks.inspection import break_lock
 from dref_django.management.dref.console import exits
 from tests.management.conftest import dref
-from tests.support.forked import Python, module
+from tests.management.run_command import Run
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
-from tests.support.processes import children, kill_family, running, wait_until
-from tests.support.servers import RedisServer, janitor
+from tests.support.processes import children, running, wait_until
+from tests.support.servers import RedisServer
 
 ROOT = Path(__file__).parents[2]
 JOB = Path(__file__).with_name("job.py")
 TTL = 2.5
 """Seconds. The longer, the less a busy machine upsets: a tenth of it and some is what a watchdog may be late."""
-
-
-class Run:
-    """One `manage.py dref run`, its watchdog and its command; all ended with the test."""
-
-    def __init__(self, backend: Backend, *arguments: str) -> None:
-        kind = type(backend)
-        settings = {
-            "BACKEND": f"{kind.__module__}.{kind.__qualname__}",
-            "KEY_PREFIX": backend.params.key_prefix,
-            "TIMEOUT": backend.params.timeout,
-        }
-        environment = {
-            **os.environ,
-            "DJANGO_SETTINGS_MODULE": "tests.management.settings",
-            "DREF_TEST_BACKEND": json.dumps(settings | {"OPTIONS": dict(backend.params.options)}),
-        }
-        program = module("django", "dref", "run", *arguments)
-        self.process = Python(program, env=environment, errors=True)
-        janitor().watch_process(self.pid)
-
-    @property
-    def pid(self) -> int:
-        return self.process.pid
-
-    @property
-    def watchdog(self) -> int | None:
-        return next(iter(children(self.pid)), None)
-
-    @property
-    def command(self) -> int | None:
-        return None if self.watchdog is None else next(iter(children(self.watchdog)), None)
-
-    def ends(self) -> tuple[int | None, str, str]:
-        """Exit code and what was printed."""
-        out, err = self.process.communicate(timeout=PATIENCE)
-        return self.process.returncode, out, err
-
-    def close(self) -> None:
-        if self.process.poll() is None:
-            kill_family(self.pid)
-        self.process.communicate(timeout=PATIENCE)
-        janitor().forget_process(self.pid)
 
 
 Start = Callable[..., Run]

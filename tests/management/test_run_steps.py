@@ -14,7 +14,7 @@ from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.locks.inspection import lock_info
 from dref_django.management.dref.console import exits
-from tests.management.test_run import Run
+from tests.management.run_command import Run
 from tests.support.children import Child
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE

@@ -17,7 +17,7 @@ import redis
 
 from example_project.servers.programs import PROGRAMS
 from tests.backends.raft.clusters import Cluster
-from tests.backends.redis.test_cannot_save import fail_to_save, save_again
+from tests.backends.redis.snapshots import fail_to_save, save_again
 from tests.faults.driver import Worker
 from tests.monitoring.worker import PAGE
 from tests.settings import postgres_alias

@@ -8,7 +8,7 @@ from dref_django import DRef, Election, LockLost, Partitions, Presence, ReadWrit
 from dref_django.core.commands import Break
 from dref_django.locks.renewal import renewer_of
 from dref_django.monitoring import metrics
-from tests.monitoring.test_metrics import registry  # noqa: F401 (a fixture)
+from tests.monitoring.registries import registry  # noqa: F401 (a fixture)
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import run_python, wait_until
 

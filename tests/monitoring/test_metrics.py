@@ -1,18 +1,18 @@
 """Metrics add up to what was done; spans tell it; both cost nothing when they are off."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 from __future__ import annotations
 
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 
 import pytest
 from django.test import RequestFactory
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from prometheus_client import CollectorRegistry
 
 from dref_django import Counter, DRef, Election, LockLost, Unavailable, WrongKind, lock, schedule
 from dref_django.backends import Backend
@@ -21,20 +21,11 @@ from dref_django.live.page_counts import tallies
 from dref_django.locks.inspection import break_lock
 from dref_django.monitoring import metrics, tracing
 from dref_django.schedules.scheduler import Scheduler
+from tests.monitoring.registries import Registry, registry  # noqa: F401
 from tests.settings import NOWHERE_REDIS
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
-
-Registry = CollectorRegistry
-
-
-@pytest.fixture
-def registry() -> Iterator[Registry]:
-    own = CollectorRegistry()
-    metrics.enable(own)
-    yield own
-    metrics.disable()
 
 
 def value(registry: Registry, name: str, **labels: str) -> float:

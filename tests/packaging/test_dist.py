@@ -16,7 +16,7 @@ import pytest
 from readme_renderer import markdown
 
 from tests.compatibility import make_environment, table
-from tests.project.test_frame import ROOT, extras
+from tests.project.metadata import ROOT, extras
 from tests.support.mysql_driver import build_flags
 
 SMOKE: Final = Path(__file__).with_name("smoke.py")

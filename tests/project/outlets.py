@@ -43,8 +43,8 @@ from tests.admin.conftest import ROOT, change_url
 from tests.admin.forms import Form
 from tests.fields.shop.models import Article
 from tests.live import client as live
+from tests.live.event_streams import listening
 from tests.live.polling.client import Poller, page
-from tests.live.test_sse import listening
 
 VALUE = "marked-value"
 DEFAULT = "marked-default"

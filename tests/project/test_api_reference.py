@@ -4,9 +4,9 @@ import inspect
 import pkgutil
 import re
 
-from tests.project.test_pages import PAGES, imported
+from tests.project.pages import PAGES, imported
 from tests.releases.api import EXPORTING, documented_paths
-from tests.releases.test_api import RECORDS
+from tests.releases.api_records import RECORDS
 from tests.support.examples import ROOT
 
 DIRECTIVE = re.compile(r"^\.\. (currentmodule|auto\w+|py:\w+):: ([\w.]+)", re.MULTILINE)

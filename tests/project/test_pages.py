@@ -2,35 +2,23 @@
 
 from __future__ import annotations
 
-import ast
 import re
 import runpy
 import shlex
-from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
-from textwrap import dedent
 
 import pytest
 from django.core.management import load_command_class
 
+from tests.project.pages import PAGES, imported
 from tests.support.citations import Citation, anchors, citations
 from tests.support.examples import ROOT
 
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SOURCES = {".py", ".js", ".ts", ".html", ".css", ".sql", ".lua", ".po"}
-PYTHON = re.compile(r"^( *)```python\n(.*?)^\1```", re.DOTALL | re.MULTILINE)
 TESTS = re.compile(r"\btests/[\w/]+(?:\.py)?")
 TEST_PROGRAM = re.compile(r"python -m (tests[.\w]+)")
 COMMAND = re.compile(r"^\$ (?:python )?manage\.py dref (.+)$", re.MULTILINE)
-
-
-def imported(page: Path) -> Iterator[tuple[str, str]]:
-    """Module and name of everything that the page's examples import from dref_django."""
-    for _, code in PYTHON.findall(page.read_text()):
-        for node in ast.walk(ast.parse(dedent(code), page.name)):
-            if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("dref_django"):
-                yield from ((node.module or "", alias.name) for alias in node.names)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)

@@ -3,12 +3,11 @@
 import inspect
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-HERE = Path(__file__).parent
-RECORDS = sorted((HERE / "api").glob("*.txt"))
+from tests.releases.api_records import HERE, RECORDS
+
 CONTRADICTIONS = {
     "a825627": [
         ("ttl=30.0", "ttl=20.0"),

@@ -15,7 +15,7 @@ from rest_framework.decorators import api_view
 
 from dref_django import Flag, flag_required
 from dref_django.rollouts.visitor import COOKIE
-from tests.rollouts.test_visitor import MIDDLEWARE
+from tests.rollouts.middleware import MIDDLEWARE
 
 pytestmark = pytest.mark.django_db
 

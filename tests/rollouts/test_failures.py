@@ -17,7 +17,8 @@ from dref_django.core.concurrency import request_thread
 from dref_django.refs.base import undeclared
 from dref_django.rollouts.rollout import Reason
 from dref_django.rollouts.visitor import Visitor, visitor_of
-from tests.rollouts import test_one_answer as table
+from tests.rollouts import flag_views
+from tests.rollouts.middleware import MIDDLEWARE
 from tests.support.patience import PATIENCE
 
 pytestmark = pytest.mark.django_db
@@ -185,7 +186,7 @@ async def test_blocking_call_gives_up_when_the_thread_waits_for_the_loop(checkou
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("checkout")
 async def test_an_async_page_lives_through_a_rollout_under_an_asgi_server(settings, ann):
-    settings.ROOT_URLCONF, settings.MIDDLEWARE = table.__name__, table.MIDDLEWARE
+    settings.ROOT_URLCONF, settings.MIDDLEWARE = flag_views.__name__, MIDDLEWARE
     client = Client()
     await sync_to_async(client.force_login)(ann)
     headers = [(b"host", b"testserver"), (b"cookie", f"sessionid={client.cookies['sessionid'].value}".encode())]
@@ -196,11 +197,11 @@ async def test_an_async_page_lives_through_a_rollout_under_an_asgi_server(settin
         await communicator.wait(PATIENCE)
         return response["body"]
 
-    await table.flag.aset(True)
+    await flag_views.flag.aset(True)
     assert await page() == b"True"
-    await table.flag.aroll_out(percent=0, groups=["beta"])
+    await flag_views.flag.aroll_out(percent=0, groups=["beta"])
     assert await page() == b"False"
-    await table.flag.aroll_out(users=[ann])
+    await flag_views.flag.aroll_out(users=[ann])
     assert await page() == b"True"
-    await table.flag.aset(False)
+    await flag_views.flag.aset(False)
     assert await page() == b"False"

@@ -6,27 +6,22 @@ from asgiref.sync import async_to_sync
 from channels.auth import AuthMiddlewareStack
 from channels.db import database_sync_to_async
 from django.contrib.auth.middleware import RemoteUserMiddleware
-from django.contrib.auth.models import AnonymousUser, Group, User
-from django.http import HttpResponse
-from django.template import engines
+from django.contrib.auth.models import Group, User
 from django.test import AsyncClient, Client
-from django.urls import include, path
+from django.urls import path
 from django.utils.functional import SimpleLazyObject
-from rest_framework.authentication import TokenAuthentication
-from rest_framework.decorators import api_view, authentication_classes
 
-from dref_django import Flag, flag_required
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.policy import Policy
 from dref_django.rollouts.visitor import COOKIE
 from tests.live.client import Client as Page
-from tests.rollouts.test_visitor import MIDDLEWARE
+from tests.rollouts.flag_views import REST_VIEWS, VIEWS, flag, urlpatterns, user_of
+from tests.rollouts.middleware import MIDDLEWARE
 from tests.support.on_mysql import is_on_mysql
 
 # A socket closes the connection of a TestCase, except to SQLite in memory.
 pytestmark = pytest.mark.django_db(transaction=is_on_mysql())
 
-flag = Flag("table")
 PEOPLE = {1: "ann", 2: "bob", 3: "cyd", 4: "dan"}
 """Ann is staff, Bob is in the group beta. Ann and Dan work for acme, the others for initech."""
 RULES = {
@@ -58,13 +53,6 @@ class Open(Policy):
 # --- ways to authenticate ---------------------------------------------------------------------------------------------
 
 
-def user_of(token):
-    try:
-        return User.objects.get(username=token.removeprefix("Token "))
-    except Exception:  # as token packages do
-        return AnonymousUser()
-
-
 def token_middleware(get_response):
     def middleware(request):
         request.user = user_of(request.headers["Authorization"])
@@ -81,11 +69,6 @@ def lazy_token_middleware(get_response):
     return middleware
 
 
-class Tokens(TokenAuthentication):
-    def authenticate_credentials(self, key):
-        return user_of(key), key
-
-
 def remote_user_middleware(get_response):
     middleware = RemoteUserMiddleware(get_response)
     middleware.header = "HTTP_X_USER"
@@ -100,56 +83,6 @@ AUTHENTICATION = {
 }
 
 # --- those who ask ----------------------------------------------------------------------------------------------------
-
-
-def tag(request):
-    text = '{% load dref %}{% if_flag "table" %}True{% else %}False{% endif_flag %}'
-    return engines["django"].from_string(text).render({}, request)
-
-
-def view(answer):
-    return lambda request: HttpResponse(answer(request))
-
-
-def async_view(answer):
-    async def served(request):
-        result = answer(request)
-        return HttpResponse(result if isinstance(result, str | bool) else await result)
-
-    return served
-
-
-async def tag_after_auser(request):
-    await request.auser()
-    return tag(request)
-
-
-def rest_view(served):
-    return api_view(["GET"])(authentication_classes([Tokens])(served))
-
-
-VIEWS = {
-    "sync": view(flag.on),
-    "sync-user": view(lambda request: flag.on(request.user)),
-    "sync-tag": view(tag),
-    "sync-decorator": flag_required(flag)(view(lambda _: True)),
-    "async": async_view(flag.aon),
-    "async-user": async_view(lambda request: flag.aon(request.user)),
-    "async-blocking": async_view(flag.on),
-    "async-tag": async_view(tag),
-    "async-tag-after-auser": async_view(tag_after_auser),
-    "async-decorator": flag_required(flag)(async_view(lambda _: True)),
-}
-REST_VIEWS = {
-    "rest": rest_view(view(flag.on)),
-    "rest-tag": rest_view(view(tag)),
-    "rest-inner-request": rest_view(view(lambda request: flag.on(request._request))),
-    "rest-decorator": rest_view(flag_required(flag)(view(lambda _: True))),
-}
-urlpatterns = [
-    *(path(name, served) for name, served in (VIEWS | REST_VIEWS).items()),
-    path("", include("dref_django.live.ofrep")),
-]
 
 
 class Browser:
@@ -203,7 +136,7 @@ def in_a_task(user):
 
 @pytest.fixture
 def people(checkout, settings):
-    settings.ROOT_URLCONF, settings.DREF_POLICY = __name__, f"{__name__}.Open"
+    settings.ROOT_URLCONF, settings.DREF_POLICY = "tests.rollouts.flag_views", f"{__name__}.Open"
     settings.DREF_VISITOR_ATTRIBUTES = f"{__name__}.attributes"
     settings.MIDDLEWARE = MIDDLEWARE
     users = [

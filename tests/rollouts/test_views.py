@@ -14,8 +14,8 @@ from rest_framework.decorators import api_view
 from rest_framework.views import APIView
 
 from dref_django import FlagRequiredMixin, flag_required
-from tests.rollouts.test_one_answer import Tokens
-from tests.rollouts.test_visitor import MIDDLEWARE
+from tests.rollouts.flag_views import Tokens
+from tests.rollouts.middleware import MIDDLEWARE
 
 pytestmark = pytest.mark.django_db
 

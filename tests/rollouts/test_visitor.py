@@ -17,13 +17,9 @@ from pytest_django import DjangoAssertNumQueries
 from dref_django import Flag, backends
 from dref_django.rollouts.visitor import COOKIE, SIGNED_IN, YEAR, visitor_middleware, visitor_of
 from dref_django.testing import isolate
+from tests.rollouts.middleware import MIDDLEWARE
 
 User = get_user_model()
-MIDDLEWARE = [
-    "django.contrib.sessions.middleware.SessionMiddleware",
-    "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "dref_django.rollouts.visitor.visitor_middleware",
-]
 
 
 def page(request: HttpRequest) -> HttpResponse:

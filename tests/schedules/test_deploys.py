@@ -18,9 +18,9 @@ from dref_django.schedules.states import KnownState, changed_times, intervention
 from dref_django.testing import isolate
 from tests.management.conftest import dref
 from tests.releases.stores import unpack
-from tests.schedules.test_queues import has_adopted, until
-from tests.schedules.test_scheduler import schedulers
-from tests.schedules.test_trouble import YEAR, logged
+from tests.schedules.queues import has_adopted, until
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR, logged
 from tests.support.children import Conversation
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE

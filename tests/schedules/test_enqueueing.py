@@ -12,7 +12,8 @@ from dref_django.schedules import records
 from dref_django.schedules.declared import schedules
 from dref_django.schedules.rules import Outcome
 from dref_django.schedules.states import state_of
-from tests.schedules.test_scheduler import schedulers
+from tests.schedules.running import schedulers
+from tests.schedules.tasks import Task
 from tests.support.children import Child
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
@@ -111,19 +112,6 @@ def rows(url: str, database: str) -> int:
     with psycopg.connect(url, dbname=database) as connection:
         ((count,),) = connection.execute("SELECT count(*) FROM django_tasks_database_dbtaskresult").fetchall()
         return int(count)
-
-
-class Task:
-    """A task as Celery has it: calling it would run it here."""
-
-    def __init__(self) -> None:
-        self.enqueued = 0
-
-    def __call__(self) -> None:
-        raise AssertionError("it was run")
-
-    def delay(self) -> None:
-        self.enqueued += 1
 
 
 def test_task_of_a_queue_is_enqueued(any_backend: Backend) -> None:

@@ -15,10 +15,10 @@ from dref_django.schedules.overrides import Times, read_times, upcoming, with_ti
 from dref_django.schedules.rules import Run, ScheduleState, adopt, is_late, leave_times
 from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
-from tests.schedules.test_queues import has_adopted, until
-from tests.schedules.test_rules import START, World
-from tests.schedules.test_scheduler import schedulers
-from tests.schedules.test_trouble import YEAR
+from tests.schedules.queues import has_adopted, until
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR
+from tests.schedules.world import START, World
 
 HOUR = timedelta(hours=1)
 DECLARED = Schedule("billing", print, "0 3 * * *", timezone="UTC")

@@ -3,7 +3,7 @@
 from functools import partial
 
 import pytest
-from celery import Celery, chord, group
+from celery import chord, group
 
 from dref_django import schedule
 from dref_django.monitoring import health
@@ -11,10 +11,9 @@ from dref_django.schedules import records, running, tasks
 from dref_django.schedules.checks import check_schedules
 from dref_django.schedules.rules import Outcome
 from dref_django.testing import ManualClock, isolate
-from tests.schedules.test_scheduler import schedulers
-from tests.schedules.test_trouble import YEAR, logged
-from tests.support.patience import PATIENCE
-from tests.support.processes import wait_until
+from tests.schedules.queues import celery_task, has_adopted, outcomes, until
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR, logged
 
 
 @pytest.fixture(autouse=True)
@@ -36,18 +35,6 @@ class Task:
         if (error := self.error) is not None:
             raise error
         self.enqueued.append(running.current_run().planned)
-
-
-def outcomes():
-    return [run.outcome for run in records.statuses()[0].state.runs]
-
-
-def until(test):
-    wait_until(test, "the scheduler", PATIENCE)
-
-
-def has_adopted():
-    return bool(records.statuses()[0].state.timetable)
 
 
 class TestOutage:
@@ -108,15 +95,6 @@ class TestOutage:
             records.run_now("mail", "ann")
             until(lambda: outcomes() == [Outcome.FAILED])
         assert task.tried == 1
-
-
-def celery_task(**options):
-    app = Celery("shop", set_as_current=False, broker="memory://", **options)
-
-    @app.task(name="mail", shared=False)
-    def mail(*_): ...
-
-    return mail
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from dref_django import schedule
 from dref_django.schedules import records
 from dref_django.schedules.rules import Outcome
 from tests.management.conftest import dref
-from tests.schedules.test_scheduler import schedulers
-from tests.schedules.test_trouble import YEAR, logged
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR, logged
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

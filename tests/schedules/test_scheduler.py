@@ -30,6 +30,7 @@ from dref_django.schedules.scheduler import Scheduler
 from dref_django.schedules.states import KnownState, adopt_all, interventions, read, state_of
 from dref_django.schedules.timetable import EPOCH
 from dref_django.testing import ManualClock
+from tests.schedules.running import schedulers
 from tests.support.children import Child
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -58,21 +59,6 @@ def quick_to_retry(monkeypatch: pytest.MonkeyPatch) -> None:
 def clock(any_backend: Backend) -> ManualClock:
     any_backend.clock = manual = ManualClock()
     return manual
-
-
-@contextmanager
-def schedulers(count: int = 1, **options: Any) -> Iterator[list[Scheduler]]:
-    running = [Scheduler("default", **options) for _ in range(count)]
-    threads = [threading.Thread(target=each.run) for each in running]
-    for thread in threads:
-        thread.start()
-    try:
-        yield running
-    finally:
-        for each in running:
-            each.stop()
-        for thread in threads:
-            thread.join()
 
 
 @contextmanager

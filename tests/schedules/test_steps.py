@@ -17,9 +17,9 @@ from dref_django.schedules.scheduler import LIVENESS_CHECK, Scheduler
 from dref_django.schedules.scheduler_lease import SchedulerLease
 from dref_django.schedules.timetable import EPOCH
 from dref_django.testing import ManualClock, isolate
-from tests.schedules.test_queues import outcomes, until
-from tests.schedules.test_scheduler import schedulers
-from tests.schedules.test_trouble import YEAR
+from tests.schedules.queues import outcomes, until
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import no_threads
 

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import threading
-from contextlib import contextmanager
 
 import pytest
 from celery import Celery
@@ -16,12 +15,11 @@ from dref_django.schedules.rules import Outcome, Run, ScheduleState, stuck_run
 from dref_django.schedules.signals import schedule_finished, schedule_started
 from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
-from tests.schedules.test_rules import MINUTE, START, World
-from tests.schedules.test_scheduler import schedulers
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR, hanging, logged
+from tests.schedules.world import MINUTE, START, World
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
-
-YEAR = 365 * 86400
 
 
 @pytest.fixture
@@ -31,33 +29,10 @@ def clock(caplog):
         yield clock
 
 
-def logged(caplog, event):
-    return [each.getMessage() for each in caplog.records if getattr(each, "dref_event", "") == f"schedule_{event}"]
-
-
 def gauge(name):
     registry = CollectorRegistry()
     metrics.Metrics(registry)
     return registry.get_sample_value(f"dref_schedules_{name}", {"alias": "default"})
-
-
-@contextmanager
-def hanging(**options):
-    """A run of "sync" that ends with the block."""
-    began, end = threading.Event(), threading.Event()
-
-    @schedule(name="sync", **options)
-    def wait_for_the_bank():
-        began.set()
-        end.wait(PATIENCE)
-
-    with schedulers(threads=2):
-        try:
-            records.run_now("sync", "ann")
-            assert began.wait(PATIENCE)
-            yield
-        finally:
-            end.set()
 
 
 def test_run_beyond_its_time_limit_is_stuck_everywhere_until_it_ends(clock, caplog):

@@ -15,9 +15,9 @@ from dref_django.schedules.states import GROUP, interventions, read, stored_unde
 from dref_django.schedules.timetable import EPOCH
 from dref_django.schedules.wakeups import KEPT, RECENT, Wakeups, recent
 from dref_django.streams.hub import get_hub
-from tests.schedules.test_queues import until
-from tests.schedules.test_scheduler import schedulers
-from tests.schedules.test_trouble import YEAR
+from tests.schedules.queues import until
+from tests.schedules.running import schedulers
+from tests.schedules.trouble import YEAR
 from tests.support.patience import PATIENCE
 
 

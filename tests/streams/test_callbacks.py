@@ -23,6 +23,7 @@ from dref_django.core.commands import Write
 from dref_django.streams import callbacks
 from dref_django.streams.callbacks import Subscription
 from tests.faults.time_limits import time_limit
+from tests.streams.draining import drained
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER
 from tests.support.processes import wait_until
@@ -53,14 +54,6 @@ class Heard:
 @pytest.fixture
 def heard() -> Heard:
     return Heard()
-
-
-def drained() -> None:
-    """Returns when every callback that was due has run."""
-    settle()
-    done = threading.Event()
-    callbacks.call_back(done.set)
-    assert done.wait(PATIENCE)
 
 
 def occupied() -> threading.Event:

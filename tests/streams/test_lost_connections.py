@@ -14,7 +14,7 @@ from dref_django.core import event_loop
 from dref_django.core.commands import Notice, Patch, Read, Write
 from dref_django.streams.hub import get_hub
 from tests.faults.time_limits import time_limit
-from tests.streams.test_hub import changes, has_news, told
+from tests.streams.news import changes, has_news, told
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER
 from tests.support.processes import wait_until

@@ -9,7 +9,7 @@ from django.template import TemplateSyntaxError
 from dref_django import Counter, Flag, track
 from dref_django.tags.mistakes import warn_once
 from dref_django.testing import isolate
-from tests.templatetags.test_block import render, states
+from tests.templatetags.blocks import render, states
 from tests.tracking.conftest import own_tracking  # noqa: F401 -- a fixture
 from tests.tracking.orders.models import Customer, Order
 

@@ -1,8 +1,5 @@
 """What `{% dref_chart %}` renders for series."""
 
-import html
-import json
-import re
 from decimal import Decimal
 
 import pytest
@@ -15,6 +12,7 @@ from dref_django.tags.elements import warn_once
 from tests.series.conftest import NOON, added, clock, series  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
+from tests.templatetags.charts import lines
 
 
 @pytest.fixture(autouse=True)
@@ -24,10 +22,6 @@ def _patient(monkeypatch):
 
 def chart(arguments, **context):
     return Template(f"{{% load dref %}}{{% dref_chart {arguments} %}}").render(Context(context))
-
-
-def lines(rendered):
-    return json.loads(html.unescape(re.search(r'series="(.*?)"', rendered)[1]))
 
 
 @pytest.mark.usefixtures("clock")

@@ -8,7 +8,7 @@ from psycopg.errors import LockNotAvailable
 from dref_django.backends.postgres import blocked_rows
 from dref_django.backends.postgres.blocked_rows import BlockedRows, StatementAttempts
 from dref_django.core.commands import Add, Write
-from tests.backends.postgres.test_shared_statements import add, holding, start, values
+from tests.backends.postgres.concurrent_calls import add, holding, start, values
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER, PATIENCE
 

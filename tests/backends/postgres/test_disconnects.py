@@ -12,7 +12,7 @@ from dref_django.core.commands import Add, Read
 from dref_django.exceptions import OutcomeUnknown
 from example_project.servers.pgbouncer import PgBouncer
 from tests.backends.postgres.conftest import OP
-from tests.backends.postgres.test_delivery import warm_up
+from tests.backends.postgres.warming import warm_up
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 

@@ -8,7 +8,7 @@ import pytest
 
 from dref_django.backends.postgres.statements import LeaseSession
 from dref_django.core.commands import Acquire, Inspect, Release, Renew, ScanLeases, Status, Wake
-from tests.backends.postgres.test_row_locks import NOW, TTL, execute
+from tests.backends.postgres.batches import NOW, TTL, execute
 
 
 class Site:

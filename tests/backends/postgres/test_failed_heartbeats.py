@@ -8,7 +8,7 @@ import pytest
 
 from dref_django.backends.postgres import listener
 from dref_django.core.commands import Status
-from tests.backends.postgres.test_leases import Losses, sessions_with, take
+from tests.backends.postgres.leases import Losses, sessions_with, take
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 

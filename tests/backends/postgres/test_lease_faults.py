@@ -19,7 +19,7 @@ from dref_django.locks.handle import LockHandle
 from dref_django.locks.renewal import LeaseRenewer
 from tests.backends.deadlines import time_limit
 from tests.backends.postgres.conftest import Database, MakeBackend
-from tests.backends.postgres.test_leases import Losses, owner, take
+from tests.backends.postgres.leases import Losses, owner, take
 from tests.faults.labs import PostgresLab
 from tests.settings import postgres_alias
 from tests.support.patience import PATIENCE

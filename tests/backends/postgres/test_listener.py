@@ -10,7 +10,7 @@ from dref_django.core import event_loop
 from dref_django.core.commands import Status
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit
-from tests.backends.postgres.test_leases import Losses, take
+from tests.backends.postgres.leases import Losses, take
 from tests.support.listening import Listening
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

@@ -14,8 +14,9 @@ from dref_django.backends.postgres import PostgresBackend, create_and_drop, list
 from dref_django.backends.postgres import connections as ours
 from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Notice, Patch, Status
+from tests.backends.postgres.background_feed import in_background
 from tests.backends.postgres.conftest import OP, Database
-from tests.support.listening import Listening, until
+from tests.support.listening import until
 from tests.support.patience import PATIENCE
 
 
@@ -23,17 +24,6 @@ from tests.support.patience import PATIENCE
 def _with_databases(django_db_blocker: Any) -> Iterator[None]:
     with django_db_blocker.unblock():
         yield
-
-
-@contextmanager
-def in_background(backend: PostgresBackend, ups: int = 1) -> Iterator[Listening]:
-    """A feed on the background loop, where the hub has it."""
-    listening = Listening(backend)
-    event_loop.submit(listening.start(ups)).result()
-    try:
-        yield listening
-    finally:
-        event_loop.submit(listening.__aexit__()).result()
 
 
 @contextmanager

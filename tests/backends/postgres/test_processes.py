@@ -18,7 +18,7 @@ from dref_django.backends.postgres import PostgresBackend, blocked_rows, deadlin
 from dref_django.backends.postgres.channels import parse
 from dref_django.core.commands import Add, Notice, Read
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
-from tests.backends.postgres.test_leases import take
+from tests.backends.postgres.leases import take
 from tests.support.children import Child
 from tests.support.forked import STRICT
 from tests.support.patience import FOR_EVER, PATIENCE

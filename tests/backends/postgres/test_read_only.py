@@ -9,7 +9,7 @@ from django.db import connections
 
 from dref_django.backends.postgres import inspection
 from dref_django.monitoring import health
-from tests.backends.postgres.test_small_plans import role  # noqa: F401
+from tests.backends.postgres.roles import role  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 

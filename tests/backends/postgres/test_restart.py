@@ -12,7 +12,7 @@ from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend, liveness
 from dref_django.core.commands import Release, Renew, ScanLeases, Status
 from dref_django.migrations._restarts import BACKWARDS, FORWARDS
-from tests.backends.postgres.test_leases import TTL, owner, take
+from tests.backends.postgres.leases import TTL, owner, take
 from tests.faults.labs import PostgresLab
 from tests.settings import postgres_alias
 from tests.support.kinds import installed

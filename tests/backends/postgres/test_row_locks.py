@@ -6,9 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from dref_django.backends.postgres.statements import LeaseSession, requests, shared_statement
+from dref_django.backends.postgres.statements import shared_statement
 from dref_django.core.commands import (
-    LEASE_COMMANDS,
     Acquire,
     Add,
     Append,
@@ -21,14 +20,12 @@ from dref_django.core.commands import (
     Write,
 )
 from dref_django.core.store import Store
+from tests.backends.postgres.batches import NOW, TTL, execute
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-NOW = 2**52  # later than the true clock, so that no garbage collection interferes
-TTL = 60_000_000
 PAGES = [[Write("a", bytes(8)), Write("b", bytes(8))]]
 FREE_LEASE = [[Acquire("a", "earlier/1", TTL)], [Release("a", "earlier/1")]]
-NO_SESSION = LeaseSession(0, "node/", "channel")
 TAKE = [Take("a", 1, (Window(TTL, 2),))]
 
 
@@ -51,14 +48,6 @@ RACES = {  # the batches before, the first one, and the second one
     "a check that a new value is absent": (PAGES, [Write("c", 1)], [Check("c", 0), Write("a", 1)]),
     "that check with an append": (PAGES, [Write("c", 1)], [Check("c", 0), Append("a", b"", 99)]),
 }
-
-
-def execute(connection, space, commands, session=NO_SESSION):
-    """As the backend does, but in the connection's transaction, and without a limit on the wait for a row."""
-    for request in requests(space, commands, NOW, session if isinstance(commands[0], LEASE_COMMANDS) else None):
-        if rows := psycopg.RawCursor(connection).execute(request.sql, request.params).fetchall():
-            break
-    return request.read(rows)[0]
 
 
 @pytest.fixture

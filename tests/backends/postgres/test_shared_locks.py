@@ -12,8 +12,8 @@ from dref_django.backends.postgres import sharing, statements
 from dref_django.backends.postgres.connections import Prepared
 from dref_django.backends.retry import NotSent
 from dref_django.core.commands import Acquire, Inspect, Release, Status, Wake
-from tests.backends.postgres.test_leases import TTL, ask, number_of, owner, take
-from tests.backends.postgres.test_shared_statements import NAMES, add, holding, start
+from tests.backends.postgres.concurrent_calls import NAMES, add, holding, start
+from tests.backends.postgres.leases import TTL, ask, number_of, owner, take
 from tests.support.kinds import installed
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER, PATIENCE

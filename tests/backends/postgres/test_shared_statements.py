@@ -2,22 +2,18 @@
 
 import asyncio
 import time
-from contextlib import asynccontextmanager
 
-import psycopg
 import pytest
 
 from dref_django import DRefError, OutcomeUnknown, Unavailable
 from dref_django.backends.postgres import deadlines, sharing, statements
 from dref_django.backends.postgres.connections import Prepared
-from dref_django.backends.recipes import new_idempotency_key
-from dref_django.core.commands import INT_MAX, INT_MIN, Add, Delete, Read, Status, Write
+from dref_django.core.commands import INT_MAX, INT_MIN, Delete, Read, Status, Write
 from tests.backends.deadlines import time_limit
 from tests.backends.model.bystander import Bystander
+from tests.backends.postgres.concurrent_calls import NAMES, add, holding, start, values
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER, PATIENCE
-
-NAMES = [f"name-{number:02}" for number in range(20)]
 
 
 @pytest.fixture
@@ -42,29 +38,6 @@ def sent(backend, monkeypatch):
 
     monkeypatch.setattr(Prepared, "execute", record)
     return sent
-
-
-def add(name, amount=100, initial=0):
-    return Add(name, amount, initial, new_idempotency_key())
-
-
-def start(backend, commands):
-    async def call(command):
-        (reply,) = await backend.aexecute([command])
-        return reply
-
-    return [asyncio.create_task(call(command)) for command in commands]
-
-
-async def values(tasks):
-    return [reply.data for reply in await asyncio.gather(*tasks)]
-
-
-@asynccontextmanager
-async def holding(database, statement):
-    async with await psycopg.AsyncConnection.connect(database.url) as other:
-        await other.execute(statement)
-        yield
 
 
 async def test_concurrent_calls_share_a_statement_and_get_their_own_replies(backend, make_backend, sent):

@@ -1,7 +1,8 @@
 """The site is not worse off for us: under a limit on connections, with a blocked row, or when the server refuses."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 import asyncio
-import secrets
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -9,7 +10,6 @@ from itertools import count
 
 import psycopg
 import pytest
-from django.db import connections
 
 from dref_django.backends.postgres import connect_backoff, listener
 from dref_django.backends.postgres.connections import SHARE_IN_USE
@@ -18,6 +18,7 @@ from dref_django.core.concurrency.backoff import Backoff
 from dref_django.exceptions import DRefError, Unavailable
 from tests.backends.deadlines import two_attempts
 from tests.backends.postgres.conftest import OP
+from tests.backends.postgres.roles import role  # noqa: F401
 from tests.support.listening import Listening
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -27,18 +28,6 @@ _ops = count(1)
 
 def add(name):
     return [Add(name, 1, op=next(_ops).to_bytes(8, "big"))]
-
-
-@pytest.fixture
-def role(database, made, monkeypatch):
-    """The alias logs in with this role, which is no superuser."""
-    name = f"plan_{secrets.token_hex(4)}"
-    database.sql(f"CREATE ROLE {name} LOGIN; GRANT ALL ON dref_meta, dref_entry, dref_lease TO {name}")
-    monkeypatch.setitem(connections.settings[database.alias], "USER", name)
-    yield name
-    for backend in made:
-        backend.close()
-    database.sql(f"ALTER DATABASE {database.alias} CONNECTION LIMIT -1; DROP OWNED BY {name}; DROP ROLE {name}")
 
 
 class TestLimits:

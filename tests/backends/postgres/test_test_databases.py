@@ -17,8 +17,8 @@ from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Read
 from dref_django.exceptions import DRefError
 from tests.backends.deadlines import two_attempts
+from tests.backends.postgres.background_feed import in_background
 from tests.backends.postgres.conftest import OP, MakeBackend
-from tests.backends.postgres.test_making_way import in_background
 from tests.support.on_mysql import is_on_mysql
 from tests.support.patience import PATIENCE
 

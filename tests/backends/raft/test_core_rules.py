@@ -29,7 +29,7 @@ from dref_django.backends.raft.core.messages import (
 from dref_django.backends.raft.core.node import MAX_COMMITTED, Raft
 from dref_django.backends.raft.core.ready import Config, Role
 
-from .test_core_node import ALONE, THREE, append, commands, granted, has, leader, node, sent, work
+from .driving import ALONE, THREE, append, commands, granted, has, leader, node, sent, work
 
 TIMEOUT = Config("a").election_ticks
 WITH_LEARNER = Members(frozenset("abc"), frozenset("d"))

@@ -25,7 +25,7 @@ from tests.support.patience import PATIENCE
 from tests.support.raft_node import hosted_node
 
 from .rehearsal.timeline import virtual_time
-from .test_sick_hosts import DAY, HOUR, SECOND, ask, rehearsed
+from .rehearsed_hosts import DAY, HOUR, SECOND, ask, rehearsed
 
 TTL = 600
 HOLDER = json.dumps({"host": "web1", "pid": 4242, "ttl": TTL})

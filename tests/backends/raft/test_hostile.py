@@ -18,7 +18,7 @@ from dref_django.backends.raft.transport.frames import CODE_SIZE, plain, sealed_
 from dref_django.backends.raft.transport.handshake import NONCE_SIZE, HandshakeError, dialer
 from tests.backends.raft.clusters import Cluster
 from tests.backends.raft.crews import Crew
-from tests.backends.raft.test_transport import Relay, dial, dialled, stranger
+from tests.backends.raft.sockets import Relay, dial, dialled, stranger
 from tests.settings import SECRET_KEY
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

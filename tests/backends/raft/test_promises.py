@@ -10,7 +10,7 @@ from dref_django import Counter
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.transport import TransportError, handshake, listener
-from tests.backends.raft.test_transport import SECRETS, accepting, dial, tls
+from tests.backends.raft.sockets import SECRETS, accepting, dial, tls
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
 

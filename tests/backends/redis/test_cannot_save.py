@@ -1,6 +1,5 @@
 """A Redis that refuses writes still serves reads, and health says why."""
 
-import shutil
 from contextlib import suppress
 
 import pytest
@@ -13,7 +12,8 @@ from dref_django.core.commands import Acquire, Add, Read, Scan, ScanLeases
 from dref_django.exceptions import Unavailable
 from dref_django.monitoring import health
 from tests.backends.redis.conftest import command
-from tests.backends.redis.test_sentinel import Sentinel, behind, sentinel  # noqa: F401 (a fixture)
+from tests.backends.redis.sentinels import Sentinel, behind, sentinel  # noqa: F401 (a fixture)
+from tests.backends.redis.snapshots import fail_to_save, save_again
 from tests.management.conftest import dref
 from tests.support.dead_server import DEAD_PORT
 from tests.support.kinds import installed
@@ -22,24 +22,6 @@ from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.probes import patient_probes  # noqa: F401
 from tests.support.processes import wait_until
 from tests.support.servers import RedisCluster, RedisServer
-
-
-def fail_to_save(server):
-    """Makes a snapshot fail, as a full disk does: a folder takes the place of its file."""
-    (server.dir / "dump.rdb").unlink(missing_ok=True)
-    (server.dir / "dump.rdb").mkdir()
-    command(server, "CONFIG", "SET", "save", "3600 1")
-    command(server, "BGSAVE", "SCHEDULE")
-    wait_until(lambda: last_snapshot(server) == "err", "the snapshot to fail", PATIENCE)
-
-
-def save_again(server):
-    shutil.rmtree(server.dir / "dump.rdb")
-    command(server, "SAVE")
-
-
-def last_snapshot(server):
-    return command(server, "INFO", "persistence")["rdb_last_bgsave_status"]
 
 
 @pytest.fixture

@@ -23,24 +23,17 @@ from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock
 from tests.backends.deadlines import time_limit
 from tests.backends.redis.moving import Migration, ask, has_slot
+from tests.backends.redis.shards import PARTIAL, add_replicas, has_caught_up, name_on
 from tests.live.client import Client
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.servers import RedisCluster
 
-PARTIAL = ("--cluster-require-full-coverage", "no", "--repl-diskless-sync-delay", "0")
-
 
 def connect(cluster, prefix=None, **params):
     params = {"timeout": PATIENCE / 2, "heartbeat": FOR_EVER, **params}
     return RedisBackend(Params(key_prefix=prefix or secrets.token_hex(6), options={"URL": cluster.url}, **params))
-
-
-def name_on(node, backend, start, kind=""):
-    """A name whose ref, or whose lease of that kind, is on the node."""
-    names = (f"{start}{number}" for number in itertools.count())
-    return next(name for name in names if has_slot(node, key_slot(backend.keys.entry(kind + name))))
 
 
 @pytest.fixture(scope="module")
@@ -180,22 +173,6 @@ def test_locks_of_other_shards_are_renewed(cluster, shard, backend):
         wait_until(renewed, "the renewal", PATIENCE)
     assert stuck.remaining() <= FOR_EVER / 2
     shard.resume()
-
-
-def add_replicas(cluster):
-    """Gives each primary a replica, and returns them by their primary."""
-    primaries = list(cluster.nodes)
-    replicas = dict(zip(primaries, cluster.add_nodes(len(primaries)), strict=True))
-    for primary, replica in replicas.items():
-        ask(replica, "CLUSTER", "REPLICATE", ask(primary, "CLUSTER", "MYID"))
-    wait_until(lambda: all(ask(node, "CLUSTER", "NODES").count("slave") == 3 for node in cluster.nodes), "", PATIENCE)
-    return replicas
-
-
-def has_caught_up(primary, replica):
-    offset = ask(primary, "INFO", "replication")["master_repl_offset"]
-    found = ask(replica, "INFO", "replication")
-    return found["master_link_status"] == "up" and found["master_repl_offset"] >= offset
 
 
 class Site:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import pytest
 
-from dref_django.backends.redis import operations
 from dref_django.core.commands import (
     Acquire,
     Add,
@@ -25,8 +23,9 @@ from dref_django.core.commands import (
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
 from tests.backends.redis.conftest import MakeBackend, command
+from tests.backends.redis.replica_waits import short_wait_for_replicas
 from tests.support.dead_server import DEAD_PORT
-from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.patience import FOR_EVER
 from tests.support.proxy import TcpProxy
 from tests.support.rewriting import rewriting
 from tests.support.servers import HasUrl, RedisServer
@@ -254,12 +253,6 @@ def test_additions_are_taken_back_when_an_entry_is_not_ours(make_backend: MakeBa
     with pytest.raises(DRefError, match="not an integer"):
         backend.execute([Add("a", 1), Add("b", 1)])
     assert total(backend, "a") == 1
-
-
-def short_wait_for_replicas():
-    """The server soon stops waiting for them, and has all the rest of TIMEOUT to say so."""
-    assert operations.WAIT_SHARE < 1
-    return patch.object(operations, "WAIT_SHARE", 0.2 / PATIENCE)
 
 
 def test_replicas_are_waited_for(make_backend: MakeBackend) -> None:

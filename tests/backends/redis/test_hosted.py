@@ -24,8 +24,8 @@ from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Add
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import two_attempts
+from tests.backends.redis.certificates import TLS
 from tests.backends.redis.conftest import command
-from tests.backends.redis.test_tls import TLS
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import ROOT

@@ -10,7 +10,7 @@ import redis
 from dref_django.backends.redis import sentinel as following
 from dref_django.backends.retry import NotSent
 from dref_django.core.commands import Add, Read
-from tests.backends.redis.test_sentinel import behind, keep_role
+from tests.backends.redis.sentinels import ask, behind, keep_role
 from tests.support.children import Child
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -23,11 +23,6 @@ def start():
     """Enters a context manager, such as a server, until the end of the test."""
     with ExitStack() as stack:
         yield stack.enter_context
-
-
-def ask(server, *words):
-    with redis.Redis("127.0.0.1", server.port, protocol=2, decode_responses=True) as client:
-        return client.execute_command(*words)
 
 
 def start_service(start, replicas):

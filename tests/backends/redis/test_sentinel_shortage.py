@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.backends.redis.test_sentinel_promotion import ask
+from tests.backends.redis.sentinels import ask
 from tests.support.children import Child
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

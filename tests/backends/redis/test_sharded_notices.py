@@ -17,7 +17,7 @@ from dref_django.core.commands import Add, Append, Delete, Read, Write
 from dref_django.exceptions import DRefError
 from tests.backends.redis.histories import assert_linearizable
 from tests.backends.redis.moving import Migration, ask
-from tests.backends.redis.test_cluster_outage import PARTIAL, add_replicas, has_caught_up, name_on
+from tests.backends.redis.shards import PARTIAL, add_replicas, has_caught_up, name_on
 from tests.support.kinds import installed
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE

@@ -8,7 +8,6 @@ import ssl
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 from urllib.parse import urlsplit
@@ -19,12 +18,12 @@ from dref_django.backends.redis import RedisBackend
 from dref_django.core.commands import Acquire, Add, Command, Notice, Status
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
+from tests.backends.redis.certificates import TLS
 from tests.backends.redis.conftest import MakeBackend
 from tests.support.listening import Listening, until
 from tests.support.patience import PATIENCE
 from tests.support.servers import HasUrl
 
-TLS: Final = Path(__file__).parents[2] / "data" / "tls"
 OURS: Final = {"ssl_ca_certs": str(TLS / "ours-ca.pem"), "ssl_check_hostname": False}
 CERTIFIED: Final = {**OURS, "ssl_certfile": str(TLS / "ours.pem"), "ssl_keyfile": str(TLS / "ours-key.pem")}
 THEIRS: Final = {**OURS, "ssl_ca_certs": str(TLS / "theirs-ca.pem")}

@@ -12,7 +12,7 @@ from example_project.people import SUPERUSER
 from example_project.servers.base import Server
 from tests.browser.admin.staff import logged_in
 from tests.browser.blocks.clock import advance, stop_clock
-from tests.browser.demo.test_accessibility import faults
+from tests.browser.demo.accessibility import faults
 from tests.deployments.servers import BIN
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT

@@ -25,7 +25,7 @@ from tests.browser.admin.staff import (
     proofread,
 )
 from tests.browser.chrome import Chrome
-from tests.browser.demo.test_restarts import is_here
+from tests.browser.demo.presence import is_here
 
 SEES_REFS: Final = {SUPERUSER, "viewer", "changer"}
 SEES_LOCKS: Final = SEES_REFS | {"breaker"}

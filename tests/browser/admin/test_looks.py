@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from dref_django.logs.consumers import operations
 from dref_django.logs.consumers.testing import consume
 from example_project.demo import Demo, Visitor
 from example_project.people import SUPERUSER
+from tests.browser.admin.looks import look
 from tests.browser.admin.staff import (
     ELECTIONS,
     LOCK,
@@ -20,7 +20,6 @@ from tests.browser.admin.staff import (
     SHOWN,
     SUBMIT,
     TOKEN,
-    Staff,
     awaited,
     change_page,
     logged_in,
@@ -28,36 +27,11 @@ from tests.browser.admin.staff import (
 )
 from tests.browser.chrome import Chrome
 from tests.browser.conftest import GetDemo
-from tests.browser.demo.test_accessibility import faults
 from tests.support.kinds import installed, make
 from tests.support.own_logs import own_logs  # noqa: F401
 from tests.support.patience import FOR_EVER
 
 HISTORY = (80, 60, 20, 50, 50, 90, 30, 100)
-WIDTH = 1200
-OURS = "#content-main"
-"""What is around it is Django's own."""
-
-
-PICTURED = ("refs", "ref")
-"""In the documentation."""
-
-
-def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
-    for scheme in ("light", "dark"):
-        staff.page.look(width=WIDTH, height=800, scheme=scheme)
-        staff.page.wait_for("document.getAnimations().length === 0")
-        assert (name, scheme, faults(staff.page, within=OURS)) == (name, scheme, [])
-        picture = (pictures if name in PICTURED else others) / f"admin-{name}-{scheme}.png"
-        staff.page.screenshot(picture)
-        assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == WIDTH
-    if name in PICTURED:
-        clipped = "[...document.querySelectorAll('.dref-scroll')].some((box) => box.scrollWidth > box.clientWidth)"
-        assert not staff.page.evaluate(clipped), f"a column of {name} is clipped"
-    staff.page.look(width=360, height=800, scheme="light")
-    assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
-    staff.page.wait_for("document.getAnimations().length === 0")
-    staff.page.screenshot(others / f"admin-{name}-phone.png")
 
 
 def hold_up_a_consumer(demo: Demo, request: pytest.FixtureRequest) -> None:

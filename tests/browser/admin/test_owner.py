@@ -11,8 +11,8 @@ from dref_django import DRef, Flag
 from dref_django.admin import flags, settings
 from dref_django.models import Ref
 from dref_django.testing import isolate
+from tests.browser.admin.form_looks import look
 from tests.browser.admin.staff import REFS, SUBMIT, Staff
-from tests.browser.admin.test_settings import look
 
 pytestmark = pytest.mark.trial
 TOO_WIDE = """[...document.querySelectorAll('#content-main *')]

@@ -1,8 +1,8 @@
 """Changing the times of a schedule in a browser, and going back."""
 
 from example_project.people import SUPERUSER
+from tests.browser.admin.looks import look
 from tests.browser.admin.staff import REFS, logged_in
-from tests.browser.admin.test_looks import look
 
 FORM = "#content a[href*='schedules/times/']"
 

@@ -10,8 +10,8 @@ from django.db import models
 
 from dref_django import DRef
 from dref_django.testing import isolate
+from tests.browser.admin.form_looks import look
 from tests.browser.admin.staff import REFS, SUBMIT, Staff
-from tests.browser.demo.test_accessibility import faults
 
 
 class Carrier(models.TextChoices):
@@ -40,17 +40,6 @@ def enter(staff, texts):
     for selector, text in zip(INPUTS, texts, strict=True):
         staff.fill(selector, text)
     staff.press(SUBMIT)
-
-
-def look(staff, name, folder):
-    for width, scheme in ((1200, "light"), (1200, "dark"), (360, "light")):
-        staff.page.look(width=width, height=900, scheme=scheme)
-        staff.page.wait_for("document.getAnimations().length === 0")
-        # Django's own script adds the shortcuts. In 6.1 their aria-label is English, whatever their text is.
-        assert faults(staff.page, within="#content-main", without=(".datetimeshortcuts",)) == []
-        assert staff.page.evaluate("document.documentElement.scrollWidth") <= width
-        staff.page.screenshot(folder / f"admin-{name}-{scheme if width > 400 else 'phone'}.png")
-    staff.page.look(width=1200, height=900, scheme="light")
 
 
 @pytest.mark.parametrize(("language", "price", "day"), [("en", "49.90", "2030-12-24"), ("de", "49,90", "24.12.2030")])

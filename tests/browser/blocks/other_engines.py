@@ -3,9 +3,9 @@
 import pytest
 
 from tests.browser.blocks.test_beside_widgets import *  # noqa: F403
-from tests.browser.blocks.test_blocks import LIVE
 from tests.browser.blocks.test_forms import *  # noqa: F403 -- its tests and fixtures
 from tests.browser.blocks.test_forms_random import test_no_entry_moves_is_lost_or_stays_held  # noqa: F401
+from tests.browser.blocks.visits import LIVE
 from tests.browser.engines import Firefox, WebKit
 
 

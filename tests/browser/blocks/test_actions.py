@@ -4,10 +4,9 @@
 
 import pytest
 
-from tests.browser.blocks.test_beside_libraries import BOOTSTRAP, ROWS, desk, is_visible, table  # noqa: F401
-from tests.browser.blocks.test_beside_scripts import JQUERY
-from tests.browser.blocks.test_blocks import LIVE, pytestmark, site, visit  # noqa: F401
-from tests.browser.blocks.test_forms import HELD, STEP, block, refresh
+from tests.browser.blocks.libraries import BOOTSTRAP, JQUERY, ROWS, desk, is_visible, table  # noqa: F401
+from tests.browser.blocks.refreshing import HELD, STEP, block, refresh
+from tests.browser.blocks.visits import LIVE, pytestmark, site, visit  # noqa: F401
 
 BUTTON = "<button data-id='{{ n }}'>Delete</button>"
 CARDS = block("<main>{% for n in rows %}<div>{{ step }} " + BUTTON + "</div>{% endfor %}</main>")

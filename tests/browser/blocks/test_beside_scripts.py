@@ -9,15 +9,12 @@ import pytest
 from django.http import HttpResponse
 from django.template import engines
 
-from tests.browser.blocks.test_beside_libraries import BOTH_HTMX, ROWS, desk, rows, show, table  # noqa: F401
-from tests.browser.blocks.test_blocks import LIVE, change, pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.libraries import BOTH_HTMX, JQUERY, ROWS, SELECT2, desk, rows, show, table  # noqa: F401
+from tests.browser.blocks.visits import LIVE, change, pytestmark, site, visit  # noqa: F401
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-JQUERY = '<script src="/npm/jquery/dist/jquery.js"></script>'
 SORTABLE = '<script src="/npm/sortablejs/Sortable.js"></script>'
-SELECT2 = JQUERY + '<link rel="stylesheet" href="/npm/select2/dist/css/select2.css">'
-SELECT2 += '<script src="/npm/select2/dist/js/select2.js"></script>'
 DATATABLES = JQUERY + '<script src="/npm/datatables.net/js/dataTables.js"></script>'
 WITH_AND_WITHOUT_IDS = pytest.mark.parametrize("ids", [True, False], ids=["ids", "no ids"])
 

@@ -13,10 +13,9 @@ import pytest
 from django.http import JsonResponse
 from django.urls import path
 
-from tests.browser.blocks.test_beside_libraries import BOOTSTRAP, desk  # noqa: F401
-from tests.browser.blocks.test_beside_scripts import SELECT2
-from tests.browser.blocks.test_blocks import LIVE, pytestmark, site, visit  # noqa: F401
-from tests.browser.blocks.test_forms import HELD, STEP, block, refresh
+from tests.browser.blocks.libraries import BOOTSTRAP, SELECT2, desk  # noqa: F401
+from tests.browser.blocks.refreshing import HELD, STEP, block, refresh
+from tests.browser.blocks.visits import LIVE, pytestmark, site, visit  # noqa: F401
 from tests.support.live_site import serve
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

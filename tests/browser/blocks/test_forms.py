@@ -7,24 +7,10 @@ from django.forms import modelformset_factory
 from django.http import HttpResponse
 
 from dref_django import Flag
-from tests.browser.blocks.test_beside_libraries import HTMX_4, ROWS, desk, table  # noqa: F401
-from tests.browser.blocks.test_blocks import LIVE, STALE, change, pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.libraries import HTMX_4, ROWS, desk, table  # noqa: F401
+from tests.browser.blocks.refreshing import HELD, STEP, block, refresh
+from tests.browser.blocks.visits import LIVE, STALE, change, pytestmark, site, visit  # noqa: F401
 from tests.tracking.orders.models import Order
-
-HELD = "[...document.querySelectorAll('[data-dref-held]')].map((each) => each.id || each.localName)"
-
-
-def block(content):
-    return "{% dref_block changed %}" + content + "{% enddref_block %}"
-
-
-STEP = block("<h1>{{ step }}</h1>")
-
-
-def refresh(desk, page, **context):
-    step = desk.context.get("step", 0) + 1
-    change(desk, step=step, **context)
-    page.wait_for_text("h1", str(step))
 
 
 def write(page, selector, text):

@@ -7,7 +7,6 @@ button acts on the row where it was chosen.
 # ruff: noqa: F811 -- fixtures are imported
 
 import json
-import os
 import random
 from functools import cache
 
@@ -16,11 +15,10 @@ from django import forms
 from django.http import HttpResponse
 from django.middleware.csrf import get_token
 
-from tests.browser.blocks.test_beside_libraries import HTMX, desk  # noqa: F401
-from tests.browser.blocks.test_blocks import LIVE, change, pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.libraries import HTMX, desk  # noqa: F401
+from tests.browser.blocks.random_layouts import BLOCKS, LISTS, SEEDS
+from tests.browser.blocks.visits import LIVE, change, pytestmark, site, visit  # noqa: F401
 
-SEEDS = os.environ.get("DREF_TEST_ENTRY_SEEDS", "1").split()
-BLOCKS = 100
 ROUNDS = 3
 
 CHOICES = [("no", "no"), ("yes", "yes")]
@@ -69,7 +67,6 @@ CONFIRMATIONS = {
     "web component": "<x-button></x-button>",
     "text field": "<input>",
 }
-LISTS = {"tr": ("<table><tbody>", "</tbody></table>"), "li": ("<ul>", "</ul>"), "div": ("<div>", "</div>")}
 
 VISITOR = """<script>
 const controls = (root) => [...root.querySelectorAll("input:not([type=hidden], .ask), select, textarea")];

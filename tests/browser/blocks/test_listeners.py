@@ -4,10 +4,10 @@
 
 import pytest
 
-from tests.browser.blocks.test_beside_libraries import desk  # noqa: F401
-from tests.browser.blocks.test_blocks import pytestmark, site, visit  # noqa: F401
-from tests.browser.blocks.test_forms import STEP, block, refresh
-from tests.browser.blocks.test_waiting import CLOCK, LATER
+from tests.browser.blocks.libraries import desk  # noqa: F401
+from tests.browser.blocks.refreshing import STEP, block, refresh
+from tests.browser.blocks.skipped_time import CLOCK, LATER
+from tests.browser.blocks.visits import pytestmark, site, visit  # noqa: F401
 
 LISTENERS = """<dialog id="spinner">Please wait</dialog><script>
 for (const each of document.querySelectorAll("button")) {

@@ -10,11 +10,11 @@ import random
 
 import pytest
 
-from tests.browser.blocks.test_beside_libraries import desk  # noqa: F401
-from tests.browser.blocks.test_blocks import pytestmark, site, visit  # noqa: F401
-from tests.browser.blocks.test_forms import STEP, block, refresh
-from tests.browser.blocks.test_forms_random import BLOCKS, LISTS, SEEDS
-from tests.browser.blocks.test_waiting import CLOCK, LATER
+from tests.browser.blocks.libraries import desk  # noqa: F401
+from tests.browser.blocks.random_layouts import BLOCKS, LISTS, SEEDS
+from tests.browser.blocks.refreshing import STEP, block, refresh
+from tests.browser.blocks.skipped_time import CLOCK, LATER
+from tests.browser.blocks.visits import pytestmark, site, visit  # noqa: F401
 
 NAMES = ["power", "delete", "edit", "copy", "share"]
 # Only the test reads the attribute `does`, which is in {marks}.

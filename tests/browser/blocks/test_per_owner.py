@@ -7,7 +7,7 @@ from django.http import HttpResponse
 from django.template import engines
 
 from dref_django import Counter
-from tests.browser.blocks.test_blocks import pytestmark, rest, site, visit  # noqa: F401
+from tests.browser.blocks.visits import pytestmark, rest, site, visit  # noqa: F401
 from tests.browser.site import PAGE
 from tests.support.examples import BLOCK, ROOT
 from tests.tracking.orders.models import Customer, Order

@@ -9,10 +9,9 @@ import pytest
 from django.http import HttpResponse
 from django.urls import path
 
-from tests.browser.blocks.test_beside_libraries import ALPINE, desk, table  # noqa: F401
-from tests.browser.blocks.test_beside_scripts import SELECT2
-from tests.browser.blocks.test_blocks import pytestmark, site, visit  # noqa: F401
-from tests.browser.blocks.test_forms import HELD, STEP, block, refresh
+from tests.browser.blocks.libraries import ALPINE, SELECT2, desk, table  # noqa: F401
+from tests.browser.blocks.refreshing import HELD, STEP, block, refresh
+from tests.browser.blocks.visits import pytestmark, site, visit  # noqa: F401
 
 ALL = "const all = (selector) => [...document.querySelectorAll(selector)];"
 FORM = "<form>{%% csrf_token %%}<div>%s</div><button>Save</button></form>"

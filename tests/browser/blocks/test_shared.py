@@ -7,7 +7,7 @@ from django.contrib.auth.models import User
 from django.http import HttpResponseRedirect
 
 from dref_django import is_refresh
-from tests.browser.blocks.test_blocks import LIVE, PLAIN, STALE, change, pytestmark, rest, site, visit  # noqa: F401
+from tests.browser.blocks.visits import LIVE, PLAIN, STALE, change, pytestmark, rest, site, visit  # noqa: F401
 
 SHARED = "{% dref_block changed shared=True %}<p id='shared'>{{ text }} for {{ user }}</p>{% enddref_block %}"
 

@@ -6,7 +6,7 @@ import pytest
 from django.http import HttpResponse
 
 from tests.browser.blocks.clock import advance, stop_clock
-from tests.browser.blocks.test_blocks import LIVE, PLAIN, STALE, change, pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.visits import LIVE, PLAIN, STALE, change, pytestmark, site, visit  # noqa: F401
 
 BARE = "{% dref_block %}<p id='timed'>{{ text }}</p>{% enddref_block %}"
 HIDE = "Object.defineProperty(document, 'hidden', { value: true, configurable: true })"

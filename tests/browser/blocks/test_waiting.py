@@ -4,13 +4,11 @@
 
 import pytest
 
-from tests.browser.blocks.test_beside_libraries import desk  # noqa: F401
-from tests.browser.blocks.test_blocks import LIVE, pytestmark, site, visit  # noqa: F401
-from tests.browser.blocks.test_forms import HELD, STEP, block, refresh
+from tests.browser.blocks.libraries import desk  # noqa: F401
+from tests.browser.blocks.refreshing import HELD, STEP, block, refresh
+from tests.browser.blocks.skipped_time import CLOCK, LATER
+from tests.browser.blocks.visits import LIVE, pytestmark, site, visit  # noqa: F401
 
-# The page's clock stands still, until a test adds milliseconds to `now`.
-CLOCK = "<script>now = performance.now(); performance.now = () => now</script>"
-LATER = "now += 6000"
 START = "<button data-url='/start/'>Start</button>"
 FORM = "<form action='/delete/{{ n }}/'><input type='hidden' id='pk' value='{{ n }}'>"
 FORM += "<button type='button'></button></form>"

@@ -4,25 +4,12 @@ import json
 
 import pytest
 
+from tests.browser.client.connecting import connected, greet
 from tests.browser.client.module import Module
-from tests.support.patience import FOR_EVER
 
 STATE = "document.documentElement.dataset.drefStatus"
 TWO = '<dref-value name="a">1</dref-value><dref-value name="b">2</dref-value><dref-status></dref-status>'
 FAST = '<dref-value name="a" data-using="fast" data-ticket="t">42</dref-value>'
-
-
-def greet(module):
-    module.hear("hello", protocol=1, revision=2, heartbeat=FOR_EVER)
-
-
-def connected(module, html):
-    module.run(
-        "void (window.setTimeout = ((later) => (call, ms) => call.name === 'renew' ? 1 : later(call, ms))(setTimeout))"
-    )
-    module.show(html)
-    module.sockets(1)
-    greet(module)
 
 
 def marks(module):

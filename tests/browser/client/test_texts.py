@@ -5,7 +5,7 @@ import json
 from django.utils import translation
 
 from dref_django.tags.script_texts import script_texts
-from tests.browser.client.test_staleness import connected
+from tests.browser.client.connecting import connected
 
 
 def test_status_and_chart_in_german(module):

@@ -1,18 +1,11 @@
 """The dashboard before axe-core: light, dark, on a phone, connected and not."""
 
-import json
-from pathlib import Path
-from typing import Any, Final
-
 import pytest
 
 from example_project.demo import Demo, Visitor
-from tests.browser.chrome import Chrome, Page
+from tests.browser.chrome import Chrome
 from tests.browser.conftest import GetDemo
-
-AXE: Final = Path(__file__).resolve().parents[1] / "node_modules" / "axe-core" / "axe.min.js"
-LIVE: Final = "document.documentElement.dataset.drefStatus === 'connected'"
-DRAWN: Final = "[...document.querySelectorAll('dref-chart')].every((chart) => chart.chart && chart.chart.plot)"
+from tests.browser.demo.accessibility import DRAWN, LIVE, faults
 
 
 @pytest.fixture(scope="module")
@@ -25,18 +18,6 @@ def demo(get_demo: GetDemo) -> Demo:
     if 'id="banner" hidden' in visitor.load():
         visitor.post("maintenance/")  # its banner is to be seen
     return started
-
-
-def faults(page: Page, *, within: str = "html", without: tuple[str, ...] = ()) -> list[Any]:
-    """What axe-core finds in the element of that selector, but for what it calls minor."""
-    assert AXE.exists(), "axe-core comes with: make browser"
-    page.evaluate(f"(() => {{ {AXE.read_text()} }})()")
-    found = page.evaluate(
-        f"axe.run({json.dumps({'include': [within], 'exclude': without})}, "
-        "{ resultTypes: ['violations'] }).then(({ violations }) => violations.map("
-        "({ id, impact, help, nodes }) => [impact, id, help, nodes.map((node) => node.html)]))"
-    )
-    return [fault for fault in found if fault[0] != "minor"]
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])

@@ -5,6 +5,7 @@ import pytest
 from example_project.demo import Demo, Visitor
 from tests.browser.chrome import Chrome, Page
 from tests.browser.conftest import GetDemo
+from tests.browser.demo.presence import is_here
 from tests.support.patience import PATIENCE
 
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
@@ -17,10 +18,6 @@ def shows(selector: str, text: str) -> str:
 
 def role_is(port: str, role: str) -> str:
     return f"document.querySelector('#nodes [data-port=\"{port}\"]').dataset.role === '{role}'"
-
-
-def is_here(visitor: str) -> str:
-    return f"[...document.querySelectorAll('#here li')].some((name) => name.textContent === {visitor!r})"
 
 
 def leader_among(ports: list[str]) -> str:

@@ -9,7 +9,7 @@ import pytest
 from example_project.demo import Visitor
 from example_project.people import OWNER
 from tests.browser.admin.staff import SUBMIT, logged_in
-from tests.browser.demo.test_accessibility import DRAWN, LIVE, faults
+from tests.browser.demo.accessibility import DRAWN, LIVE, faults
 
 FIRST_ROW = "document.querySelector('#latest tbody tr')"
 STOCK = "[...document.querySelectorAll('#shelf td.money')].map((cell) => cell.textContent).join()"

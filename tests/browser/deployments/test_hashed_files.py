@@ -6,7 +6,7 @@ from django.contrib.staticfiles.storage import staticfiles_storage
 from django.core.management import call_command
 from django.urls import re_path
 
-from tests.browser.blocks.test_blocks import PLAIN, change, pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.visits import PLAIN, change, pytestmark, site, visit  # noqa: F401
 from tests.support.live_site import serve
 
 

@@ -2,8 +2,8 @@
 
 # ruff: noqa: F811 -- fixtures are imported
 
-from tests.browser.manual.test_readme import backend_settings, like, project  # noqa: F401
-from tests.project.test_tutorial import PASSWORD, STEP, reader  # noqa: F401
+from tests.browser.manual.pasted_project import backend_settings, like, project  # noqa: F401
+from tests.project.tutorial_reader import PASSWORD, STEP, reader  # noqa: F401
 from tests.support.examples import ROOT
 
 MIDDLEWARE = """

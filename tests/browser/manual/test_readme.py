@@ -1,62 +1,13 @@
 """The examples of the README and of the guide to live pages work as pasted into a new project."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 import re
-import shlex
 
 import pytest
 
-from tests.project.test_tutorial import PASSWORD, Terminal, log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
-from tests.releases.stores import new_database
-from tests.support.examples import ROOT
-from tests.support.servers import RedisServer
-
-FILE = re.compile(r"^\{?# (\S+\.(?:py|html))(, at the end)?(?: #\})?\n(.*?)(?=^# |^```)", re.DOTALL | re.MULTILINE)
-FIRST_SCREEN, ADDITIONS = (ROOT / "README.md").read_text().split("\n## ")[:2]
-
-
-def quoted(section, start):
-    """The inline code of the section that begins with `start`."""
-    (code,) = re.findall(rf"`({re.escape(start)}[^`]*)`", section)
-    return code
-
-
-def paste(project, example):
-    for path, at_the_end, text in FILE.findall(example):
-        project.write(project.directory / path, text, append=bool(at_the_end))
-
-
-def in_the_shell(project, *lines):
-    project.run("python manage.py shell -c " + shlex.quote("\n".join(lines)))
-
-
-def like(project):
-    in_the_shell(project, "product = Product.objects.get()", quoted(FIRST_SCREEN, "product.likes"))
-
-
-@pytest.fixture
-def backend_settings(request):
-    """The lines that choose a backend from the README's table."""
-    backend = getattr(request, "param", "raft")
-    if backend == "redis":
-        with RedisServer(appendonly=False) as server:
-            yield "DREF_BACKEND = " + quoted(ADDITIONS, '"redis:').replace("6379", str(server.port))
-    elif backend == "postgres":
-        with new_database(request.getfixturevalue("postgres_server").url) as database:
-            yield f"DATABASES['default'] = {database!r}\nDREF_BACKEND = " + quoted(ADDITIONS, '"postgres')
-    else:
-        yield ""
-
-
-@pytest.fixture
-def project(backend_settings, reader):  # noqa: F811
-    """A new project with the README's first example, and one product."""
-    reader.run(quoted(FIRST_SCREEN, "django-admin"))
-    paste(reader, FIRST_SCREEN)
-    reader.write(reader.directory / "shop/settings.py", backend_settings + "\n", append=True)
-    for command in ("makemigrations", "migrate"):
-        reader.run("python manage.py " + quoted(FIRST_SCREEN, command))
-    in_the_shell(reader, quoted(FIRST_SCREEN, "product ="))
-    return reader
+from tests.browser.manual.pasted_project import ADDITIONS, backend_settings, in_the_shell, like, paste, project, quoted  # noqa: F401
+from tests.project.tutorial_reader import PASSWORD, Terminal, log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
 
 
 @pytest.mark.parametrize("backend_settings", ["raft", "redis", "postgres"], indirect=True)
@@ -140,7 +91,7 @@ def test_the_arrow_keys_step_the_counter_in_the_admin(chrome, project):
 
 
 @pytest.mark.parametrize("reader", ["live.md"], indirect=True)
-def test_the_guides_block_follows_its_counter(chrome, reader):  # noqa: F811
+def test_the_guides_block_follows_its_counter(chrome, reader):
     reader.follow_section()
     (server,) = reader.servers
     server.stop()

@@ -7,7 +7,7 @@ from django.http import HttpResponse
 from django.urls import path
 
 from dref_django import is_refresh
-from tests.browser.blocks.test_blocks import pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.visits import pytestmark, site, visit  # noqa: F401
 from tests.recipes.project import examples
 from tests.support.examples import ROOT
 from tests.tracking.orders.models import Order

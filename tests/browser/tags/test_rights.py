@@ -1,5 +1,7 @@
 """Pages under `AsRendered`: every kind of tag is live, renews its right through its view, or goes stale."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 import pytest
 from django.http import HttpResponse, HttpResponseForbidden
 from django.template import engines
@@ -9,6 +11,7 @@ from dref_django import Counter, DRef, Flag, Series
 from dref_django.live.policy import AsRendered
 from dref_django.testing import isolate
 from tests.browser.site import AllButSecrets, serving
+from tests.browser.tags.signing_clock import now  # noqa: F401
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -24,14 +27,6 @@ ADD_FRAGMENT = """new Promise((done) => {
   request.open("GET", "/fragment/");
   request.send();
 })"""
-
-
-@pytest.fixture
-def now(monkeypatch):
-    """The time by which rights are signed and checked."""
-    now = [1_800_000_000]
-    monkeypatch.setattr("django.core.signing.time", type("time", (), {"time": lambda: now[0]}))
-    return now
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from dref_django.live.policy import AsRendered
 from dref_django.testing import isolate
 from dref_django.tracking import columns
 from tests.browser.site import serving
-from tests.browser.tags.test_rights import now  # noqa: F401
+from tests.browser.tags.signing_clock import now  # noqa: F401
 from tests.live.columns.conftest import database  # noqa: F401
 from tests.live.columns.models import LIVE as COLUMNS
 from tests.live.columns.models import Agent, Ticket

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Literal
-from uuid import UUID
-from zoneinfo import ZoneInfo
+from typing import Any
 
 import msgpack
 import pytest
@@ -15,85 +12,16 @@ from hypothesis import strategies as st
 
 from dref_django.core.codecs import get_codec
 from dref_django.exceptions import CounterOverflow
+from tests.core.codecs.samples import EVERYTHING
 from tests.core.codecs.shapes import (
     JSON,
     MSGPACK,
-    Album,
-    Circle,
-    Colour,
-    Derived,
     Item,
-    Level,
-    Node,
-    Options,
-    Planet,
-    Point,
     Price,
-    Rights,
-    Shape,
-    Square,
     UserId,
     encoded,
     schema,
 )
-
-EVERYTHING: list[tuple[Any, Any]] = [
-    (None, {"anything": (1, {2})}),
-    (Any, [1, "a"]),
-    (int, 5),
-    (bool, True),
-    (str, "text"),
-    (float, 1.5),
-    (bytes, b"\x00"),
-    (Decimal, Decimal("1.50")),
-    (UUID, UUID(int=7)),
-    (datetime, datetime(2024, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"), fold=1)),
-    (date, date(2024, 1, 2)),
-    (time, time(1, 2, 3, 4)),
-    (timedelta, timedelta(days=-1, microseconds=1)),
-    (UserId, 5),
-    (Annotated[str, "a note"], "text"),
-    (Colour, Colour.BLUE),
-    (Level, Level.HIGH),
-    (Planet, Planet.MARS),
-    (Rights, Rights.READ | Rights.WRITE),
-    (Literal["on", "off", 1, None], 1),
-    (Literal[Colour.RED], Colour.RED),
-    (list[int], [1, 2]),
-    (list, [1, "a", None]),
-    (list[float], [1.0, 2.5]),
-    (list[Price], [Price(Decimal(1)), Price(Decimal(2), "USD")]),
-    (tuple[int, ...], (1, 2, 3)),
-    (tuple[int, str, Price], (1, "a", Price(Decimal(1)))),
-    (tuple[()], ()),
-    (set[str], {"b", "a"}),
-    (set[Price], {Price(Decimal(1)), Price(Decimal(2))}),
-    (frozenset[int | str], frozenset({1, "a"})),
-    (dict[str, int], {"b": 1, "a": 2}),
-    (dict[str, list[Price]], {"a": [Price(Decimal(1))]}),
-    (dict[int, str], {5: "a", -1: "b"}),
-    (dict[date, Decimal], {date(2024, 1, 2): Decimal("0.10")}),
-    (dict[tuple[int, int], str], {(1, 2): "a"}),
-    (dict[Price, Item], {Price(Decimal(1)): Item("x")}),
-    (int | str | None, None),
-    (int | str | None, "a"),
-    (float | int, 5),
-    (datetime | None, datetime(2024, 1, 1, tzinfo=UTC)),
-    (dict[str, Any] | list[int] | None, [1]),
-    (Price, Price(Decimal("9.99"))),
-    (Item, Item("book", Price(Decimal(1)), ["new"])),
-    (Item | None, Item("book")),
-    (Point, Point(3)),
-    (list[Point], [Point(1, 2)]),
-    (Options, {"verbose": True}),
-    (Options, {"verbose": True, "depth": 3}),
-    (Node, Node("a", [Node("b", [Node("c")])], Node("p"))),
-    (Derived, Derived(3)),
-    (Shape, Shape("s")),
-    (Circle | Square | None, Square("s", 2)),
-    (list[Circle | Square], [Circle("c", 2.0), Square("s")]),
-    (Album, Album("Help!", date(1965, 8, 6), {"b", "a"}, {"front": b"\xff"})),
-]
 
 
 @pytest.mark.parametrize("codec", ["msgpack", "json", "pickle"])

@@ -13,7 +13,7 @@ MIDDLEWARE = [
     "django_tenants.middleware.main.TenantMainMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "tests.live.access.test_as_rendered.other_sign_ins",
+    "tests.live.access.rendered_site.other_sign_ins",
     "tests.ecosystem.tenants.visits.resolving",
 ]
 LOGGING = {"version": 1, "loggers": {"dref_django": {"level": "ERROR"}}}  # refusals are expected

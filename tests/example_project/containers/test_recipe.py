@@ -22,7 +22,7 @@ from tests.example_project.containers.recipe import (
     instructions,
     service,
 )
-from tests.project.test_frame import extras, project
+from tests.project.metadata import extras, project
 
 
 def web_port() -> str:

@@ -1,11 +1,11 @@
 """The flusher outlives failures, makes way for the site's transactions, and keeps columns that are the last copy."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 import threading
-from contextlib import contextmanager
 
 import pytest
-import redis
-from django.db import connections, transaction
+from django.db import transaction
 
 from dref_django import LockLost, Unavailable, lock
 from dref_django.backends import settings as conf
@@ -21,72 +21,24 @@ from dref_django.locks.handle import LockHandle
 from dref_django.monitoring import health
 from dref_django.streams.hub import get_hub
 from tests.fields.mirror.databases import ON_SERVER, OTHER
-from tests.fields.mirror.test_status import of_score
+from tests.fields.mirror.flushers import (  # noqa: F401
+    backend,
+    columns,
+    flushing,
+    forget,
+    in_thread,
+    once,
+    put_column,
+    pytestmark,
+    rows,
+    soon,
+)
+from tests.fields.mirror.status_command import of_score
 from tests.fields.shop.models import Article
-from tests.management.conftest import dref
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.scripted import ScriptedBackend
-
-pytestmark = pytest.mark.django_db(
-    databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
-)
-
-
-@pytest.fixture
-def backend(request):
-    kind = getattr(request, "param", "redis")
-    with installed(make(kind, request, heartbeat=FOR_EVER) if isinstance(kind, str) else kind()) as made:
-        yield made
-
-
-@pytest.fixture
-def rows(backend):
-    """Their columns still have the default."""
-    rows = [Article.objects.using(ON_SERVER).create() for _ in range(3)]
-    for row, score in zip(rows, (10, 20, 30), strict=True):
-        row.score.set(score)
-    return rows
-
-
-def columns():
-    return list(Article.objects.using(ON_SERVER).order_by("pk").values_list("score", flat=True))
-
-
-def soon(*scores):
-    wait_until(lambda: columns() == list(scores), f"the columns to be {scores}", PATIENCE)
-
-
-def once(*arguments):
-    return dref("mirror", "--once", f"--database={ON_SERVER}", *arguments)
-
-
-@contextmanager
-def in_thread(work):
-    def run():
-        try:
-            work()
-        finally:
-            connections.close_all()
-
-    thread = threading.Thread(target=run)
-    thread.start()
-    try:
-        yield
-    finally:
-        thread.join(PATIENCE)
-
-
-@contextmanager
-def flushing():
-    flusher = Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=FOR_EVER)
-    with in_thread(flusher.run):
-        try:
-            wait_until(lambda: flusher.leads, "the flusher to lead", PATIENCE)
-            yield flusher
-        finally:
-            flusher.stop()
 
 
 class TestFollowing:
@@ -317,10 +269,6 @@ def test_flusher_that_has_lost_its_lock_does_not_claim_that_another_has_it(backe
     assert "tries to take it again" in caplog.text
 
 
-def put_column(row, value, version):
-    Article.objects.using(ON_SERVER).filter(pk=row.pk).update(score_mirror=value, score_version=version)
-
-
 def reasons():
     return str(health.check(timeout=PATIENCE).reasons)
 
@@ -430,10 +378,3 @@ class TestAhead:
                 backend.execute([Write(read.name, reply.data, ttl=markers.LIFE // 4)])
         once()
         assert any(map(markers.is_fresh, backend.execute(reads)))
-
-
-def forget(request, backend, name):
-    """As Redis does by eviction, or an hour after a ref has ended."""
-    with redis.Redis.from_url(request.getfixturevalue("redis_server").url) as server:
-        (key,) = server.keys(f"*{backend.params.key_prefix}*{name}*")
-        server.delete(key)

@@ -12,8 +12,8 @@ from dref_django.fields.mirror.standby import StandbyFlusher
 from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.locks.lock import Lock
 from tests.fields.mirror.databases import ON_SERVER
-from tests.fields.mirror.test_flusher import backend, columns, flushing, in_thread, rows, soon  # noqa: F401
-from tests.fields.mirror.test_status import of_score, status
+from tests.fields.mirror.flushers import backend, columns, flushing, in_thread, rows, soon  # noqa: F401
+from tests.fields.mirror.status_command import of_score, status
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.scripted import ScriptedBackend

@@ -15,7 +15,7 @@ from dref_django.fields.mirror.changes import ChangedNames
 from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.counted import sent
 from tests.fields.mirror.databases import ON_SERVER
-from tests.fields.mirror.test_flusher import backend, columns, forget, once, put_column, rows  # noqa: F401
+from tests.fields.mirror.flushers import backend, columns, forget, once, put_column, rows  # noqa: F401
 from tests.fields.shop.models import Article
 from tests.support.patience import PATIENCE
 

@@ -5,7 +5,7 @@ import redis
 
 from dref_django.fields.mirror.flusher import Flusher, reported_trouble
 from tests.fields.mirror.databases import ON_SERVER
-from tests.fields.mirror.test_flusher import backend, flushing, in_thread, pytestmark, rows, soon  # noqa: F401
+from tests.fields.mirror.flushers import backend, flushing, in_thread, pytestmark, rows, soon  # noqa: F401
 from tests.fields.shop.models import Article
 from tests.management.conftest import dref
 from tests.support.kinds import installed, make

@@ -19,8 +19,9 @@ from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.monitoring import metrics
 from dref_django.testing import isolate
 from tests.fields.mirror.databases import ON_SERVER
+from tests.fields.mirror.status_command import of_score, status
 from tests.fields.shop.models import Article
-from tests.management.conftest import Outcome, dref
+from tests.management.conftest import dref
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
@@ -31,16 +32,6 @@ everywhere = pytest.mark.parametrize(
     "pair", [(ON_SERVER, "redis"), (ON_SERVER, "postgres")], indirect=True, ids="-".join
 )
 Articles = DRefQuerySet[Article]
-
-
-def status(*arguments: str) -> Outcome:
-    return dref("mirror", "--status", f"--database={ON_SERVER}", *arguments)
-
-
-def of_score(*arguments: str) -> dict[str, Any]:
-    """What it says of `shop.Article.score`."""
-    (record,) = [each for each in status("--json", *arguments).records if each["field"] == "shop.Article.score"]
-    return record
 
 
 @pytest.fixture

@@ -1,11 +1,11 @@
 """A policy that relies on the tenant which a middleware has set never gives one tenant another's values."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 import asyncio
 import json
-import threading
 
 import pytest
-from asgiref.local import Local
 from asgiref.sync import sync_to_async
 from channels.testing import HttpCommunicator
 from django import test
@@ -13,38 +13,20 @@ from django.contrib.auth.models import Group, Permission, User
 from django.contrib.sessions.models import Session
 from django.core.cache import cache
 from django.db import connection
-from django.urls import include, path
 
 from dref_django import Counter, Flag, Presence
 from dref_django.asgi import get_asgi_application
 from dref_django.live.access.questions import Question
 from dref_django.live.mixin import DRefConsumerMixin
 from dref_django.live.policy import AsRendered, AsyncPolicy
-from tests.live.access import test_as_rendered, test_handshake
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark  # noqa: F401
-from tests.live.access.test_handshake import WITH_TOKENS, reject, socket, watch, with_any_claim
+from tests.live.access import handshakes
+from tests.live.access.handshakes import WITH_TOKENS, reject, socket, watch, with_any_claim
+from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.tenant_site import OTHER, OWN, ann, in_context, in_thread, names, paths  # noqa: F401
 from tests.live.client import TIMEOUT
 from tests.live.polling.client import Poller
 
-install = test_handshake.install
-urlpatterns = [
-    *test_as_rendered.urlpatterns,
-    path("dref/", include("dref_django.urls")),
-    path("", include("dref_django.live.ofrep")),
-]
-in_thread = threading.local()
-in_context = Local()
-paths = []
-OWN = "test.ann"
-OTHER = "test.bob"
-
-
-def names(local=in_thread):
-    """Like a manager of django-multitenant, it filters only while there is a current tenant."""
-    groups = Group.objects.values_list("name", flat=True)
-    if tenant := getattr(local, "tenant", None):
-        return groups.filter(user__username=tenant)
-    return groups
+install = handshakes.install
 
 
 class Queries(AsRendered):
@@ -94,26 +76,6 @@ sync_and_async = pytest.mark.parametrize("policy", [Queries, QueriesInCoroutine]
 @pytest.fixture
 def policy():
     return Queries
-
-
-@pytest.fixture
-async def ann(install, settings, policy):
-    @install
-    def set_tenant(request, get_response):
-        paths.append(request.path)
-        in_thread.tenant = in_context.tenant = request.user.username
-        try:
-            return get_response(request)
-        finally:
-            del in_thread.tenant, in_context.tenant
-
-    paths.clear()
-    settings.ROOT_URLCONF = __name__
-    settings.DREF_POLICY = policy
-    visitor = await Visitor.named("ann")
-    await visitor.user.groups.acreate(name=OWN)
-    await Group.objects.acreate(name=OTHER)
-    return visitor
 
 
 @pytest.mark.parametrize("policy", [QueriesInThread, Caches, CachesOnUser, RaisesWithoutTenant, DeniesWithoutTenant])
@@ -166,7 +128,7 @@ async def test_recheck_notices_that_a_row_has_left_the_tenant(ann, limits):
     async with socket(ann) as client:
         await watch(client, OWN)
         # In the policy's own thread: SQLite in memory fails a write while another connection reads the table.
-        test_handshake.installed.append(leave_group(test_handshake.installed[-1]))
+        handshakes.installed.append(leave_group(handshakes.installed[-1]))
         await client.expect("error", code="forbidden", names=[OWN])
 
 
@@ -322,7 +284,7 @@ async def test_ofrep(ann):
 async def test_socket_is_closed_if_the_middleware_finds_another_user(ann, install):
     bob = await User.objects.acreate(username="bob")
     await bob.groups.aset([await Group.objects.aget(name=OTHER)])
-    set_tenant = test_handshake.installed[-1]
+    set_tenant = handshakes.installed[-1]
 
     def impersonate(request, get_response):
         request.user = bob

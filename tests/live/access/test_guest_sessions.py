@@ -11,13 +11,13 @@ from django.contrib.sessions.models import Session
 
 from dref_django import DRef
 from dref_django.live.policy import Rendered
-from tests.live.access import test_handshake
-from tests.live.access.test_as_rendered import VIEWS, Visitor, _site, pytestmark, shown  # noqa: F401
-from tests.live.access.test_handshake import socket, watch, with_any_claim
+from tests.live.access import handshakes
+from tests.live.access.handshakes import socket, watch, with_any_claim
+from tests.live.access.rendered_site import VIEWS, Visitor, _site, pytestmark, shown  # noqa: F401
 from tests.live.client import TIMEOUT
 
-install = test_handshake.install
-policy = test_handshake.policy
+install = handshakes.install
+policy = handshakes.policy
 tenant = contextvars.ContextVar("tenant", default="public")
 passed = threading.Event()
 

@@ -6,14 +6,14 @@ from django.core.cache import cache
 
 from dref_django import Presence
 from dref_django.live.policy import AsRendered, AsyncPolicy
-from tests.live.access import test_current_tenant
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark  # noqa: F401
-from tests.live.access.test_current_tenant import OTHER, OWN, in_context, in_thread, names, paths
-from tests.live.access.test_handshake import WITH_TOKENS, reject, socket, watch, with_any_claim
+from tests.live.access import handshakes, tenant_site
+from tests.live.access.handshakes import WITH_TOKENS, reject, socket, watch, with_any_claim
+from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.tenant_site import OTHER, OWN, in_context, in_thread, names, paths
 from tests.live.client import TIMEOUT
 
-install = test_current_tenant.install
-ann = test_current_tenant.ann
+install = handshakes.install
+ann = tenant_site.ann
 TAG = f'{{% dref "{OWN}" %}}'
 ADVICE = "set `needs_middleware` in the policy"
 

@@ -12,11 +12,11 @@ from django.db import DatabaseError, IntegrityError, connection, connections, tr
 from dref_django import Counter
 from dref_django.live.access.policy_writes import PolicyWrites, may_write
 from dref_django.live.policy import AsRendered, AsyncPolicy
-from tests.live.access import test_handshake
-from tests.live.access.test_as_rendered import Visitor, _site  # noqa: F401
-from tests.live.access.test_handshake import UVICORN, socket
+from tests.live.access import handshakes
+from tests.live.access.handshakes import UVICORN, socket
+from tests.live.access.rendered_site import Visitor, _site  # noqa: F401
 
-install = test_handshake.install
+install = handshakes.install
 on_socket = [pytest.mark.asyncio, pytest.mark.django_db(transaction=True)]
 REMEDY = "its own write to the database was rolled back"
 serial = itertools.count()
@@ -165,7 +165,7 @@ class TestOnSocket:
         settings.DREF_POLICY = Audits
         install(renew_cookie)
         async with socket(await Visitor.named("ann")) as client:
-            await test_handshake.watch(client, "test.views")
+            await handshakes.watch(client, "test.views")
             await client.expect("error", code="forbidden")
 
     async def test_caught_error_costs_only_the_answer_whose_write_it_undoes(self, install, settings, caplog):

@@ -18,7 +18,7 @@ from dref_django import Counter
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.policy import AsyncPolicy, Policy, allowed
 from tests.live.client import Client, Person
-from tests.live.delivery.test_fanout import eventually
+from tests.live.delivery.waiting import eventually
 
 pytestmark = pytest.mark.asyncio
 

@@ -14,10 +14,10 @@ from django.urls import path
 
 from dref_django.core.hooks import background_requests
 from dref_django.live.access import handshake
-from tests.live.access import test_handshake
+from tests.live.access import handshakes
 
 pytestmark = pytest.mark.django_db(transaction=True)
-install = test_handshake.install
+install = handshakes.install
 REFRESH = {"DRef-Refresh": "a"}
 
 

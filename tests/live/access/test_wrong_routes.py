@@ -7,8 +7,8 @@ from channels.sessions import SessionMiddlewareStack
 from django.contrib.auth.models import AnonymousUser
 
 from dref_django.live.routing import websocket_urlpatterns
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark  # noqa: F401
-from tests.live.access.test_visitors import watched
+from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.watched_names import watched
 from tests.live.client import Client
 
 ROUTER = URLRouter(websocket_urlpatterns)

@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from dref_django.live.rendering import filters
-from tests.project.test_tutorial import TIMEOUT, reader, watching  # noqa: F401
+from tests.project.tutorial_reader import TIMEOUT, reader, watching  # noqa: F401
 from tests.support.examples import ROOT
 
 

@@ -6,7 +6,7 @@ import pytest
 from django.template import TemplateSyntaxError, engines
 
 from tests.live.columns.models import Agent
-from tests.live.columns.test_tags import saved
+from tests.live.columns.saved_rows import saved
 
 NAME = "test.waiting"
 every_tag = pytest.mark.parametrize(

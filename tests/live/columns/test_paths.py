@@ -7,7 +7,7 @@ from django.template import TemplateSyntaxError
 from dref_django import DRef, track
 from tests.live.columns.models import Agent, Ticket
 from tests.live.columns.pages import render, run, watching
-from tests.live.columns.test_tags import saved
+from tests.live.columns.saved_rows import saved
 
 EXTRA = {"message": "payroll.total", "steps": [{"done": 3}]}
 

@@ -5,7 +5,7 @@ from django.template import TemplateSyntaxError, engines
 
 from dref_django import Counter, DRef
 from tests.fields.shop.models import Ticket
-from tests.live.columns.test_tags import saved
+from tests.live.columns.saved_rows import saved
 
 pytestmark = pytest.mark.django_db
 

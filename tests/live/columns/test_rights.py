@@ -4,8 +4,8 @@ import pytest
 from django.contrib.auth.models import Permission, User
 
 from dref_django import DRef, track
-from tests.live.access import test_as_rendered as site
-from tests.live.access.test_as_rendered import Visitor
+from tests.live.access import rendered_site as site
+from tests.live.access.rendered_site import Visitor
 from tests.tracking.orders.models import GiftOrder
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.django_db(transaction=True)]

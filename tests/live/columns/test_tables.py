@@ -10,7 +10,7 @@ from django.utils.translation import gettext
 from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.policy import AsRendered
 from tests.live.columns.pages import Element
-from tests.live.columns.test_tags import saved
+from tests.live.columns.saved_rows import saved
 
 
 def table(cell, request, items="abc"):

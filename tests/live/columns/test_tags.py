@@ -13,12 +13,7 @@ from django.utils.functional import SimpleLazyObject
 from dref_django import DRef, track
 from tests.live.columns.models import Agent, Badge, Incident, OpenTicket, Page, Ticket
 from tests.live.columns.pages import render
-
-
-def saved(model=Ticket, **values):
-    row = model(**{"pk": 7, **values})
-    row._state.adding = False
-    return row
+from tests.live.columns.saved_rows import saved
 
 
 @pytest.mark.parametrize(

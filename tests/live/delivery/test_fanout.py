@@ -3,7 +3,6 @@
 import asyncio
 import threading
 import weakref
-from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -15,9 +14,9 @@ from dref_django.live.delivery.fanout import Fanout, fanout_of
 from dref_django.streams.hub import Hub
 from dref_django.testing import isolate
 from tests.live.client import Client, Closed
-from tests.live.delivery.test_slow_clients import Carrier
+from tests.live.delivery.carriers import Carrier
+from tests.live.delivery.waiting import eventually
 from tests.support.patience import PATIENCE
-from tests.support.processes import wait_until
 
 
 class CountingCodec(JsonCodec):
@@ -29,10 +28,6 @@ class CountingCodec(JsonCodec):
     def decode(self, data: bytes) -> object:
         type(self).decoded += 1
         return super().decode(data)
-
-
-async def eventually(condition: Callable[[], bool], what: str) -> None:
-    await asyncio.to_thread(wait_until, condition, what, PATIENCE)
 
 
 async def test_change_is_decoded_once_however_many_watch() -> None:
@@ -94,7 +89,7 @@ async def test_unwatching_ends_the_watch_while_the_client_stays(hub: Hub) -> Non
 
 
 async def test_prefixes_that_include_each_other_are_watched_each_for_itself(hub: Hub, settings: Any) -> None:
-    settings.DREF_POLICY = "tests.live.test_page_counts.Open"
+    settings.DREF_POLICY = "tests.live.policies.Open"
     counter = Counter("test.a.b.c")
     await counter.aset(1)
     async with Client() as first, Client() as second:

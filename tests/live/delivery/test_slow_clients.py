@@ -1,66 +1,19 @@
 """Clients that do not keep up: bounded, conflated, dropped when they are dead, and no burden to the others."""
 
 import asyncio
-import json
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
-from typing import Any, Self
 
 import pytest
 
 from dref_django import Counter, DRef
-from dref_django.live.page.connection import PageConnection
-from dref_django.live.settings import Limits
-from tests.live.client import TIMEOUT, OnlyTest
+from tests.live.client import TIMEOUT
+from tests.live.delivery.carriers import Carrier
 
 pytestmark = pytest.mark.asyncio
 
 
 FIRST, SECOND = Counter("test.slow.a"), Counter("test.slow.b")
-
-
-class Carrier:
-    """Carries one connection. What it sends piles up in `sent`; a closed gate stalls it as a full socket would."""
-
-    def __init__(self, *, answers_pings: bool = True, **limits: Any) -> None:
-        self.sent: list[dict[str, Any]] = []
-        self.characters = 0
-        self.gate = asyncio.Event()
-        self.gate.set()
-        self.closed: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._answers_pings = answers_pings
-        self._news = asyncio.Condition()
-        self.connection = PageConnection("default", Limits(**limits), OnlyTest(), None, self._send, self._close)
-
-    async def __aenter__(self) -> Self:
-        await self.connection.open()
-        return self
-
-    async def __aexit__(self, *exc_info: object) -> None:
-        await self.connection.end()
-
-    async def _send(self, text: str) -> None:
-        await self.gate.wait()
-        message = json.loads(text)
-        self.characters += len(text)
-        async with self._news:
-            self.sent.append(message)
-            self._news.notify_all()
-        if message["type"] == "ping" and self._answers_pings:
-            self.connection.spawn(self.connection.receive(json.dumps({"type": "pong", "ping": message["ping"]})))
-
-    async def _close(self, code: int) -> None:
-        self.closed.set_result(code)
-
-    async def say(self, type_: str, **message: Any) -> None:
-        await self.connection.receive(json.dumps({"type": type_, **message}))
-
-    def values(self, name: str) -> list[Any]:
-        return [json.loads(each["text"]) for each in self.sent if each.get("name") == name and "text" in each]
-
-    async def until(self, name: str, value: Any) -> None:
-        async with asyncio.timeout(TIMEOUT), self._news:
-            await self._news.wait_for(lambda: self.values(name)[-1:] == [value])
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from dref_django.live.delivery import fanout
 from dref_django.live.delivery.outbox import REPLIES
 from dref_django.live.policy import Policy
 from tests.live.client import Client, Person
-from tests.live.delivery.test_fanout import eventually
-from tests.live.delivery.test_slow_clients import Carrier
+from tests.live.delivery.carriers import Carrier
+from tests.live.delivery.waiting import eventually
 from tests.support.patience import FOR_EVER
 
 pytestmark = pytest.mark.asyncio

@@ -1,53 +1,27 @@
 """The same requests get the same values and errors by websocket and by polling."""
 
+# ruff: noqa: F811 -- the fixtures are imported
+
 import asyncio
 import json
-from contextlib import asynccontextmanager
 from decimal import Decimal
 
 import pytest
 
 from dref_django import Counter, DRef, Flag, Log, Presence, Series, transaction
 from dref_django.core.hooks import current_request
-from dref_django.live.policy import AsyncPolicy, Policy
+from dref_django.live.policy import AsyncPolicy
 from dref_django.live.sources import changed
-from tests.live.client import TIMEOUT, Client, OnlyTest
+from tests.live.client import OnlyTest
 from tests.live.columns.models import Ticket
 from tests.live.columns.pages import render, run
-from tests.live.polling.client import PollingClient
-
-
-class Open(Policy):
-    def allows(self, user, ref_name, action):
-        return True
-
-    allows_log = allows
+from tests.live.polling.transports import next_of, watching  # noqa: F401
 
 
 class AsyncOnlyTest(AsyncPolicy):
     async def allows(self, user, ref_name, action):
         await asyncio.sleep(0)
         return ref_name == "test.open" or await super().allows(user, ref_name, action)
-
-
-@pytest.fixture(params=[Client, PollingClient], ids=["websocket", "polling"])
-def watching(request, settings):
-    settings.DREF_POLICY = Open
-
-    @asynccontextmanager
-    async def watch(*names, **more):
-        async with request.param() as client, asyncio.timeout(TIMEOUT):
-            await client.expect("hello")
-            await client.say("watch", names=list(names), **more)
-            yield client
-
-    return watch
-
-
-async def next_of(client, **fields):
-    while not fields.items() <= (message := await client.hear()).items():
-        pass
-    return message
 
 
 async def value_where(client, key, holds):

@@ -8,13 +8,13 @@ from django.contrib.auth.models import User
 from django.http import HttpResponse
 
 from dref_django import Flag, is_refresh
-from tests.live.access import test_handshake
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark  # noqa: F401
-from tests.live.access.test_handshake import WITH_TOKENS, socket, with_any_claim
+from tests.live.access import handshakes
+from tests.live.access.handshakes import WITH_TOKENS, socket, with_any_claim
+from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
 from tests.live.client import TIMEOUT
 
-ann = test_handshake.ann
-install = test_handshake.install
+ann = handshakes.ann
+install = handshakes.install
 NAME = "dref.flag:beta"
 TAG = "{% dref_flag beta %}new{% enddref_flag %}"
 
@@ -138,7 +138,7 @@ async def test_attributes_need_no_authentication_middleware(opened, paths, setti
 
 async def test_attributes_of_another_user_are_not_taken(ann, opened, paths, install):
     rights = await opened(ann, lenient, where={"company": "acme"})
-    companies = test_handshake.installed[-1]
+    companies = handshakes.installed[-1]
     install(lambda request, get_response: setattr(request, "user", User(pk=0)) or companies(request, get_response))
     async with socket(ann, **WITH_TOKENS) as client:
         assert await first_value(client, rights) is False
@@ -189,7 +189,7 @@ async def test_flag_is_stale_while_the_middleware_fails(ann, opened, paths, inst
     async with socket(ann, **WITH_TOKENS) as client:
         await client.watch(NAME, rights=rights)
         await client.expect("error", code="back-end", names=[NAME])
-        test_handshake.installed.pop()
+        handshakes.installed.pop()
         while (message := await client.hear())["type"] == "error":
             pass
         assert message["text"] == "false"

@@ -1,0 +1,53 @@
+"""Takes leases, and looks up their owners and sessions."""
+
+from __future__ import annotations
+
+import threading
+
+from dref_django.backends.postgres import PostgresBackend
+from dref_django.core.commands import Acquire, Break, Inspect, Release, Renew, Reply, ScanLeases
+from tests.backends.postgres.conftest import Database
+
+TTL = 3_600_000_000
+
+
+def ask(backend: PostgresBackend, command: Acquire | Renew | Release | Break | Inspect | ScanLeases) -> Reply:
+    return backend.execute([command])[0]
+
+
+def take(backend: PostgresBackend, name: str, number: int = 1, *, ttl: int = TTL) -> Reply:
+    return ask(backend, Acquire(name, f"{backend.node_id()}/{number}", ttl))
+
+
+def owner(backend: PostgresBackend, number: int = 1) -> str:
+    return f"{backend.node_id()}/{number}"
+
+
+class Losses:
+    """What the backend says when its leases have ended by themselves."""
+
+    def __init__(self, backend: PostgresBackend) -> None:
+        self.reasons: list[str] = []
+        self.told = threading.Event()
+        backend.on_loss = self._hear
+
+    def _hear(self, reason: str) -> None:
+        self.reasons.append(reason)
+        self.told.set()
+
+
+def sessions_with(database: Database, number: int) -> list[int]:
+    """Process ids of the sessions that hold the advisory lock on this number."""
+    rows = database.sql(
+        "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1"
+        " AND (classid::bigint << 32 | objid::bigint) = %s",
+        number,
+    )
+    return [pid for (pid,) in rows]
+
+
+def number_of(database: Database, backend: PostgresBackend, name: str) -> int:
+    """The number that the lease bears."""
+    prefix = backend.params.key_prefix
+    ((number,),) = database.sql("SELECT session FROM dref_lease WHERE space = %s AND name = %s", prefix, name)
+    return int(number)

@@ -1,0 +1,8 @@
+"""The folder of the certificates for Redis behind TLS."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+TLS: Final = Path(__file__).parents[2] / "data" / "tls"

@@ -30,7 +30,7 @@ class MonitorWithoutThread(StoreMonitor):
         pass
 
 
-class Shop:
+class BackupShop:
     def __init__(self, request, kind, folder):
         request.getfixturevalue("settings").DATABASE_ROUTERS = [OneDatabase()]
         self._request = request

@@ -3,7 +3,7 @@
 import pytest
 import redis
 
-from tests.backends.identity.site import Site, command
+from tests.backends.identity.site import GuardedSite, command
 from tests.support.servers import RedisCluster, RedisServer
 
 
@@ -15,7 +15,7 @@ def server():
 
 @pytest.fixture
 def site(tmp_path, server):
-    with Site(tmp_path) as site:
+    with GuardedSite(tmp_path) as site:
         site.use("redis", {"URL": server.url})
         yield site
 
@@ -78,7 +78,7 @@ def test_restore_does_not_treat_the_store_as_empty(shell, file):
 
 @pytest.mark.parametrize("remedy", ["accept", pytest.param("restore", marks=pytest.mark.trial)])
 def test_loss_can_be_ended_where_scan_is_disabled(remedy, tmp_path, file):
-    with RedisServer(appendonly=False, extra=["--rename-command", "SCAN", ""]) as server, Site(tmp_path) as site:
+    with RedisServer(appendonly=False, extra=["--rename-command", "SCAN", ""]) as server, GuardedSite(tmp_path) as site:
         site.use("redis", {"URL": server.url})
         old = site.running()
         old(f"manage('dref', 'backup', {str(file)!r})")

@@ -5,7 +5,7 @@ import secrets
 import psycopg
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.settings import postgres_alias
 from tests.support.servers import RedisServer
 
@@ -93,7 +93,7 @@ dref("mirror --once")
 @pytest.fixture
 def site(tmp_path):
     with RedisServer(appendonly=False) as server:
-        site = Site(tmp_path, server.url)
+        site = ModelSite(tmp_path, server.url)
         site.models(MODELS)
         yield site
 

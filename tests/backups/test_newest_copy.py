@@ -15,7 +15,7 @@ from tests.fields.shop.models import Article
 from tests.management.conftest import dref
 from tests.support.patience import FOR_EVER
 
-from .shop import SOLD_OUT, Shop, columns, stocks, uses_databases
+from .shop import SOLD_OUT, BackupShop, columns, stocks, uses_databases
 
 pytestmark = uses_databases
 DOUBT = "it is not known whether the file is newer"
@@ -23,7 +23,7 @@ DOUBT = "it is not known whether the file is newer"
 
 @pytest.fixture
 def shop(request, tmp_path):
-    with closing(Shop(request, getattr(request, "param", "redis"), tmp_path)) as shop:
+    with closing(BackupShop(request, getattr(request, "param", "redis"), tmp_path)) as shop:
         yield shop
 
 

@@ -11,7 +11,7 @@ from django.db import connections
 from dref_django import Counter, lock
 from dref_django.backends.identity import store_id
 from dref_django.backends.postgres.connections import Unusable
-from tests.backends.identity.site import Site
+from tests.backends.identity.site import GuardedSite
 from tests.releases.stores import conninfo
 from tests.settings import postgres_alias
 from tests.support.patience import PATIENCE
@@ -119,7 +119,7 @@ def test_missing_primary_keys_can_be_repaired(remedy, start, database, file):
 
 @pytest.mark.trial
 def test_dump_brings_its_values_into_an_empty_or_truncated_database(tmp_path, file):
-    with PostgresServer(fsync=False) as server, Site(tmp_path) as site:
+    with PostgresServer(fsync=False) as server, GuardedSite(tmp_path) as site:
         site.use("postgres", {})
 
         def use_new_database(name):
@@ -145,7 +145,7 @@ def test_dump_brings_its_values_into_an_empty_or_truncated_database(tmp_path, fi
 
 @pytest.mark.trial
 def test_commands_of_django_skip_the_tables(own_postgres_tables, tmp_path):
-    with Site(tmp_path) as site:
+    with GuardedSite(tmp_path) as site:
         site.settings["DATABASES"] = {"default": connections.settings[own_postgres_tables]}
         site.use("postgres", {})
         shell = site.running()

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.backends.identity.site import command, crash, evict
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT, wait_until
 from tests.support.servers import RedisCluster, RedisClusterNode, RedisServer
@@ -125,7 +125,7 @@ def steps_for(said, words):
     return commands
 
 
-class Shop(Site):
+class Shop(ModelSite):
     def __init__(self, folder, nodes):
         super().__init__(folder, nodes[0].url)
         self.models(MODELS)

@@ -14,11 +14,11 @@ from dref_django.fields.mirror import restored
 from dref_django.fields.mirror.markers import entry
 from dref_django.fields.mirror.restored import Restored, RestoredMarkers
 from tests.fields.shop.models import Article
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.management.conftest import dref
 from tests.releases.stores import unpack
 
-from .shop import Shop, columns, stocks, uses_databases
+from .shop import BackupShop, columns, stocks, uses_databases
 
 RECOVERY = Recovery(lost=1, store=2, damage=0, began=500)
 COUNT = "dref.mirror\x1fbundles.1"
@@ -68,7 +68,7 @@ class TestFormat1:
 
 @pytest.fixture
 def shop(request, tmp_path):
-    with closing(Shop(request, getattr(request, "param", "redis"), tmp_path)) as shop:
+    with closing(BackupShop(request, getattr(request, "param", "redis"), tmp_path)) as shop:
         yield shop
 
 
@@ -144,7 +144,7 @@ STOCKS = "assert (found := [row.stock.get() for row in Item.objects.order_by('pk
 @pytest.mark.parametrize("release", ["d914dac4", "b785f641"])
 def test_a_recovery_that_an_earlier_release_began_is_repeated_and_it_keeps_running(release, tmp_path, redis_server):
     old = unpack(release, "package", tmp_path / "release")
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     site.models("class Item(models.Model):\n    stock = DRefCounterField(mirror=True)")
     site.run(BEGIN, tree=old)
     site.run(f'manage("dref restore newer --replace")\n{STOCKS}')

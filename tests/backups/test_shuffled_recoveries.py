@@ -10,7 +10,7 @@ import pytest
 from dref_django.backups import restore
 from tests.management.conftest import dref
 
-from .shop import SOLD_OUT, Shop, columns, stocks, uses_databases
+from .shop import SOLD_OUT, BackupShop, columns, stocks, uses_databases
 
 pytestmark = uses_databases
 KINDS = ["redis", "postgres", "raft"]
@@ -97,7 +97,7 @@ class Story:
 
 
 def play(request, kind, folder, seed, losses):
-    with closing(Shop(request, kind, folder)) as shop:
+    with closing(BackupShop(request, kind, folder)) as shop:
         story = Story(shop, f"{kind} {seed}")
         for _ in range(losses):
             story.trade()

@@ -31,7 +31,7 @@ class AllButSecrets(Policy):
         return action == "watch" and ref_name != "secret"
 
 
-class Site:
+class ServedSite:
     """`before(request)` runs in the view, and may return the response; `after(request)` runs after the rendering."""
 
     def __init__(self) -> None:
@@ -56,8 +56,8 @@ class Site:
 
 
 @contextmanager
-def serving(**settings: Any) -> Iterator[Site]:
-    site = Site()
+def serving(**settings: Any) -> Iterator[ServedSite]:
+    site = ServedSite()
     with override_settings(ROOT_URLCONF=site, DREF_POLICY=AllButSecrets, **settings), socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         site.address = f"http://127.0.0.1:{listener.getsockname()[1]}/"

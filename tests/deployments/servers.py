@@ -55,7 +55,7 @@ QUEUES: Final = {
 }
 
 
-class Process(Server):
+class SiteProcess(Server):
     """A server's command in the environment of the site, on a backend given as in `settings.DREF_BACKEND`."""
 
     name = "site"
@@ -97,7 +97,7 @@ class Process(Server):
         return self._process.wait(PATIENCE)
 
 
-class Site(Process):
+class WebServer(SiteProcess):
     """The site under one of `COMMANDS` or `GEVENT_COMMANDS`."""
 
     def __init__(
@@ -162,7 +162,7 @@ class Site(Process):
             connection.close()
 
 
-class Worker(Process):
+class CeleryWorker(SiteProcess):
     """A Celery worker with two forked processes, each of which ends after so many tasks."""
 
     def __init__(self, backend: Mapping[str, Any], environment: Mapping[str, str], tasks_per_child: int = 1) -> None:
@@ -183,7 +183,7 @@ class Worker(Process):
         subprocess.run([sys.executable, "-c", program], env=self.environment, check=True)
 
 
-class QueueWorker(Process):
+class QueueWorker(SiteProcess):
     """A worker under one of `QUEUES`, with a queue of its own on the Redis at `broker`."""
 
     def __init__(self, command: str, backend: Mapping[str, Any], environment: Mapping[str, str], broker: str) -> None:

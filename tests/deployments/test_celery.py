@@ -6,7 +6,7 @@ from typing import Any
 
 from dref_django import Counter, backends, lock
 from dref_django.backends import settings as conf
-from tests.deployments.servers import Worker
+from tests.deployments.servers import CeleryWorker
 from tests.support.effort import repeats
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
@@ -19,7 +19,7 @@ LIMITS = repeats(4)
 def test_tasks(backend: dict[str, Any], site_database: dict[str, str]) -> None:
     done = Counter("done")
     with installed(backends.make_backend(conf.parse("default", backend))):
-        with Worker(backend, site_database) as worker, lock("held by the test", timeout=0) as held:
+        with CeleryWorker(backend, site_database) as worker, lock("held by the test", timeout=0) as held:
             calls = ["increment.delay(10)"] * TASKS + ["lock_rows.delay()"] * LIMITS + ["critical.delay()"] * TASKS
             worker.send(*calls)
             try:

@@ -9,7 +9,7 @@ from itertools import product
 import pytest
 
 from tests import older
-from tests.deployments.servers import ROOT, Site
+from tests.deployments.servers import ROOT, WebServer
 from tests.support.effort import THOROUGH
 from tests.support.patience import PATIENCE
 
@@ -38,7 +38,7 @@ def test_native_thread_ends_each_kind_of_wait(version):
 
 @pytest.mark.parametrize(("command", "backend", "version"), ALL_ROWS if THOROUGH else ROWS, indirect=["backend"])
 def test_waiters_callbacks_and_renewals_get_their_turn(command, backend, version, site_database):
-    site = Site(command, backend, site_database, workers=1)
+    site = WebServer(command, backend, site_database, workers=1)
     site.environment["PYTHONPATH"] = python_path(version)
     with site, ThreadPoolExecutor(20) as pool:
         list(pool.map(site.get, ["/brief_lock/"] * 40))
@@ -53,6 +53,6 @@ def test_waiters_callbacks_and_renewals_get_their_turn(command, backend, version
     [("uwsgi gevent late", "with gevent-early-monkey-patch"), ("gunicorn gevent preload", "gunicorn's --preload")],
 )
 def test_late_patch_is_logged_and_blocks_no_waiter(command, advice, backend, site_database):
-    with Site(command, backend, site_database, workers=1) as site, ThreadPoolExecutor(20) as pool:
+    with WebServer(command, backend, site_database, workers=1) as site, ThreadPoolExecutor(20) as pool:
         list(pool.map(site.get, ["/brief_lock/"] * 40))
         assert advice in site.log_tail(500)

@@ -10,7 +10,7 @@ from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.cluster.diagnosis import leader_status
 from dref_django.backends.raft.node import roster
 from dref_django.core.commands import Add
-from tests.deployments.servers import Site
+from tests.deployments.servers import WebServer
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.servers import free_port
@@ -43,13 +43,13 @@ class Hosts:
     def start_server(self, command):
         options = self._options()
         backend = {"BACKEND": "raft", "KEY_PREFIX": "shop", "OPTIONS": options, "TIMEOUT": PATIENCE / 2}
-        server = self._stack.enter_context(Site(command, backend, self._environment, workers=1))
+        server = self._stack.enter_context(WebServer(command, backend, self._environment, workers=1))
         self._ports[server] = options["PORT"]
         return server
 
     def stop(self, *hosts):
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda host: host.end_by("SIGTERM") if isinstance(host, Site) else host.close(), hosts))
+            list(pool.map(lambda host: host.end_by("SIGTERM") if isinstance(host, WebServer) else host.close(), hosts))
         for host in hosts:
             del self._ports[host]
 

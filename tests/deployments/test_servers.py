@@ -14,7 +14,7 @@ import pytest
 
 from dref_django import Counter, Election, Presence, Series, backends
 from dref_django.backends import settings as conf
-from tests.deployments.servers import COMMANDS, Process, QueueWorker, Site, Worker
+from tests.deployments.servers import COMMANDS, CeleryWorker, QueueWorker, SiteProcess, WebServer
 from tests.support.effort import THOROUGH, repeats
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
@@ -39,7 +39,7 @@ def once_per_server(rows):
             yield own[number % len(own)]
 
 
-def workers_that_see(site: Site, on: bool) -> set[int]:
+def workers_that_see(site: WebServer, on: bool) -> set[int]:
     """Asks until every worker has answered that the flag is `on`."""
     seen: set[int] = set()
 
@@ -57,7 +57,7 @@ def workers_that_see(site: Site, on: bool) -> set[int]:
     ("command", "backend", "stop"), ROWS if THOROUGH else [*once_per_server(ROWS)], indirect=["backend"]
 )
 def test_site(command: str, backend: dict[str, Any], stop: str, site_database: dict[str, str]) -> None:
-    with Site(command, backend, site_database) as site:
+    with WebServer(command, backend, site_database) as site:
         site.get("/settle/")
         serves(site)
         stops_in_order(site, stop, backend, views=50 * repeats(20))
@@ -74,7 +74,7 @@ def test_site(command: str, backend: dict[str, Any], stop: str, site_database: d
     indirect=["backend"],
 )
 def test_runserver(command, backend, stop, exit_code, site_database):
-    with Site(command, backend, site_database) as site:
+    with WebServer(command, backend, site_database) as site:
         site.get("/settle/")
         site.get("/increment/?times=1")
         stops_in_order(site, stop, backend, views=1)
@@ -86,7 +86,7 @@ def test_runserver(command, backend, stop, exit_code, site_database):
 
 @pytest.mark.parametrize(("backend", "stop"), [("redis", "Ctrl-C"), ("raft", "SIGTERM")], indirect=["backend"])
 def test_celery_worker(backend: dict[str, Any], stop: str, site_database: dict[str, str]) -> None:
-    with Worker(backend, site_database, tasks_per_child=100) as worker:
+    with CeleryWorker(backend, site_database, tasks_per_child=100) as worker:
         worker.send("settle.delay()")
         stops_in_order(worker, stop, backend, views=1)
 
@@ -122,7 +122,7 @@ def test_forking_rq_worker(command, backend, stop, site_database, redis_server):
 @pytest.mark.parametrize("backend", ["redis"], indirect=True)
 def test_second_signal_does_not_cut_the_exit_hooks_off(command, second, backend, site_database):
     """Each of these servers sends that signal to its worker, at a moment that the test cannot choose."""
-    with Site(command, backend, site_database, workers=1) as site:
+    with WebServer(command, backend, site_database, workers=1) as site:
         worker = site.get("/slow_exit/")["pid"]
         site.tell("Ctrl-C")
         wait_until((site.dir / "exiting").exists, "the exit hooks to begin", PATIENCE)
@@ -133,7 +133,7 @@ def test_second_signal_does_not_cut_the_exit_hooks_off(command, second, backend,
             assert Counter("views").get() == 1, site.log_tail(60)
 
 
-def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: int) -> None:
+def stops_in_order(server: SiteProcess, stop: str, backend: dict[str, Any], views: int) -> None:
     try:
         wait_until((server.dir / "job began").exists, "the job to begin", PATIENCE)
     except TimeoutError as error:
@@ -154,7 +154,7 @@ def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: i
     )
 
 
-def serves(site: Site) -> None:
+def serves(site: WebServer) -> None:
     workers_that_see(site, False)
     site.get("/switch/?on=1")
     workers_that_see(site, True)

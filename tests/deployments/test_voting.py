@@ -16,7 +16,7 @@ import pytest
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.core.commands import Add
-from tests.deployments.servers import Process
+from tests.deployments.servers import SiteProcess
 from tests.support.forked import module, run
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -42,7 +42,7 @@ SERVERS = {
 RELOADED = ("gunicorn", "gunicorn preload", "uwsgi")
 
 
-class Idle(Process):
+class Idle(SiteProcess):
     """A server that gets no request."""
 
     url = ""

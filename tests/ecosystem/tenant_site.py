@@ -4,7 +4,7 @@ import re
 import shutil
 from contextlib import contextmanager
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 from tests.support.examples import BLOCK, ROOT
 
@@ -74,7 +74,7 @@ def example(page, heading):
 
 @contextmanager
 def tenant_site(folder, redis_url, postgres_url, function=RELEASED, tree=None):
-    site = Site(folder, redis_url)
+    site = ModelSite(folder, redis_url)
     shutil.copytree(folder / "shop", folder / "customers")
     (folder / "shop/tenants.py").write_text("from django.db import connections\n" + function)
     for app, text in MODELS.items():

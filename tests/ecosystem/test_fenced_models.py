@@ -3,7 +3,7 @@
 import pytest
 
 from tests.ecosystem.tenant_site import MODELS, tenant_site
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 
 SHOP = """
@@ -67,7 +67,7 @@ TWO_TENANTS = """
 
 @pytest.fixture
 def site(tmp_path, redis_server, postgres_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     with new_database(postgres_server.url) as database:
         site.settings["DATABASES"] = {"default": database}
         yield site

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 from tests.support.dead_server import DEAD_PORT
 from tests.support.patience import PATIENCE
@@ -40,7 +40,7 @@ use()
 
 @pytest.fixture
 def site(tmp_path, redis_server):
-    return Site(tmp_path, redis_server.url)
+    return ModelSite(tmp_path, redis_server.url)
 
 
 def test_changes_arrive_and_schedules_run_on_redis(site):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.support.servers import RedisServer
 
 MODELS = """
@@ -28,7 +28,7 @@ def server():
 
 @pytest.fixture
 def site(tmp_path, server):
-    site = Site(tmp_path, server.url)
+    site = ModelSite(tmp_path, server.url)
     site.settings["INSTALLED_APPS"] += ["django.contrib.auth", "django.contrib.contenttypes", "djmoney", "auditlog"]
     site.settings["SERIALIZATION_MODULES"] = {"json": "djmoney.serializers"}
     site.models(MODELS)

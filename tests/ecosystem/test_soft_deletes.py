@@ -4,7 +4,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 
 MODELS = """
@@ -50,7 +50,7 @@ assert [Shelf.visits.at(shelf.pk).get() for shelf in shelves] == [0, 0, 0]
 
 @pytest.mark.skipif(find_spec("django_permanent") is None, reason="it is installed only beside Django 5.2")
 def test_django_permanent_keeps_values_until_the_row_is_gone(tmp_path, redis_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     site.models(
         "from django_permanent.models import PermanentModel" + MODELS.format(base="PermanentModel", option="pass")
     )
@@ -59,7 +59,7 @@ def test_django_permanent_keeps_values_until_the_row_is_gone(tmp_path, redis_ser
 
 
 def test_pgtrigger_keeps_values_until_the_row_is_gone(tmp_path, redis_server, postgres_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     option = 'triggers = [pgtrigger.SoftDelete(name="soft", field="is_active")]'
     site.models("import pgtrigger" + MODELS.format(base="models.Model", option=option))
     program = PROGRAM.format(delete_for_good='pgtrigger.ignore("shop.Book:soft")(Book.delete)')

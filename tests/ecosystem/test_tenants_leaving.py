@@ -1,7 +1,7 @@
 """With django-tenants, the manual's migration from a ref field to a column gives each tenant its own values."""
 
 from tests.fields.removal import convert_by_the_page
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 
 SHARED_APPS = ["django_tenants", "dref_django", "tests.ecosystem.customers"]
@@ -32,7 +32,7 @@ MIGRATE = """
 
 
 def test_each_tenant_keeps_its_own_values(tmp_path, redis_server, postgres_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     with new_database(postgres_server.url) as database:
         site.settings |= SETTINGS
         site.settings["DATABASES"] = {"default": {**database, "ENGINE": "django_tenants.postgresql_backend"}}

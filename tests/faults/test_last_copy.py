@@ -5,9 +5,8 @@ import shutil
 
 import pytest
 
-from tests.backends.identity.site import Site as Workers
-from tests.backends.identity.site import command, crash, evict
-from tests.fields.site import Site, sqlite
+from tests.backends.identity.site import GuardedSite, command, crash, evict
+from tests.fields.site import ModelSite, sqlite
 from tests.support.servers import RedisServer
 
 restores_the_folder = pytest.mark.not_mysql("restores the site from a folder with its SQLite file")
@@ -58,7 +57,7 @@ def healthy(tmp_path_factory):
     """Two values of 941. `score` is mirrored; `views` is being moved from a column, which is not dropped yet."""
     folder = tmp_path_factory.mktemp("site")
     with RedisServer(appendonly=False) as server, RedisServer(appendonly=False) as spare:
-        site = Site(folder, server.url)
+        site = ModelSite(folder, server.url)
         stores = site.settings["DREF_BACKENDS"]
         stores["spare"] = stores["default"] | {"OPTIONS": {"URL": spare.url}}
         site.models(BEFORE)
@@ -160,7 +159,7 @@ def test_what_is_left_after_a_loss_is_saved(outcome, healthy):
 def test_a_stock_that_changes_before_the_flusher_looks_leaves_its_former_column_in_the_log(tmp_path):
     """Row 1 loses two sales and has another. Row 2 loses nothing and has a return. Each has 41, its column 40."""
     with RedisServer(appendonly=False) as server:
-        site = Site(tmp_path, server.url)
+        site = ModelSite(tmp_path, server.url)
         site.models("class Item(models.Model):\n    stock = DRefCounterField(mirror=True)")
         tools = f"""{PATIENT}
 import redis
@@ -192,7 +191,7 @@ for stock in (42, 43):
 
 
 def test_restarts_and_deploys_raise_no_alarm(tmp_path):
-    with RedisServer(appendonly=True) as server, Workers(tmp_path) as site:
+    with RedisServer(appendonly=True) as server, GuardedSite(tmp_path) as site:
         site.use("redis", {"URL": server.url})
         workers = [site.running(), site.start()]
         backup = f"failure('dref', 'backup', {str(tmp_path / 'refs.dref')!r})"

@@ -11,7 +11,7 @@ from redis.crc import key_slot
 
 from dref_django.backends.redis.keys import Keys
 from dref_django.logs.pages import open_name
-from tests.backends.raft.clusters import Process
+from tests.backends.raft.clusters import KillableWorker
 from tests.backends.redis.moving import Migration, has_slot
 from tests.faults.labs import RedisLab
 from tests.support.effort import repeats
@@ -32,7 +32,7 @@ TURN = APPEND + b"\0\0\1"
 CHECKPOINT = b"consumer:billing"
 
 
-class LogProcess(Process):
+class LogProcess(KillableWorker):
     module = "tests.faults.log_worker"
 
 

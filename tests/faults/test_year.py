@@ -17,7 +17,7 @@ import pytest
 
 from example_project.servers.pgbouncer import PgBouncer
 from tests.backends.identity.site import command, crash, evict
-from tests.fields.site import Site, finish, sqlite
+from tests.fields.site import ModelSite, finish, sqlite
 from tests.releases.stores import unpack
 from tests.settings import postgres_alias
 from tests.support.patience import PATIENCE
@@ -359,7 +359,7 @@ YEAR = {
 def founded(tmp_path_factory):
     """The site, and a copy of its folder with a snapshot of its store."""
     with RedisServer(appendonly=False) as server:
-        site = Site(tmp_path_factory.mktemp("site"), server.url)
+        site = ModelSite(tmp_path_factory.mktemp("site"), server.url)
         site.models(MODELS)
         site.run(TOOLS + 'manage("makemigrations shop"), ' + BEGIN)
         command(server, "SAVE")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 
 COPY = 'CopyToRefs("Tag", "col", "name")'
@@ -41,7 +41,7 @@ def on_mysql(*values, name):
 @pytest.fixture
 def site(request, tmp_path, redis_server):
     """A site on the kind of database that `default` is, unless the test asks for PostgreSQL."""
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     if getattr(request, "param", "default") == "default":
         yield site
         return

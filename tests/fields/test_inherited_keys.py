@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 
 MODELS = """
     class Viewed(models.Model):
@@ -27,7 +27,7 @@ MODELS = """
 
 @pytest.mark.trial
 def test_only_a_child_with_another_key_gets_a_warning(tmp_path, redis_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     site.models(MODELS)
     site.run("""
         said = manage("check")

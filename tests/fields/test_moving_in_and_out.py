@@ -8,7 +8,7 @@ import pytest
 
 from tests.fields.conversion_steps import COLUMN, COPY, DROP, FINISH, REF
 from tests.fields.removal import add_the_pages_function, convert_by_the_page
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 from tests.support.patience import PATIENCE
 
@@ -32,7 +32,7 @@ def run(site, program, **settings):
 
 @pytest.fixture
 def site(tmp_path, redis_server):
-    return Site(tmp_path, redis_server.url)
+    return ModelSite(tmp_path, redis_server.url)
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 
 PROGRAM = """
 import atexit
@@ -20,4 +20,4 @@ wait_until(lambda: not all(thread.is_alive() for thread in threads), "the waitin
 def test_ordinary_exit_warns_of_nothing(tmp_path, redis_server):
     apps = ["django.contrib.auth", "django.contrib.contenttypes", "dref_django"]
     layers = {"default": {"BACKEND": "channels.layers.InMemoryChannelLayer"}}
-    assert Site(tmp_path, redis_server.url).run(PROGRAM, INSTALLED_APPS=apps, CHANNEL_LAYERS=layers) == ""
+    assert ModelSite(tmp_path, redis_server.url).run(PROGRAM, INSTALLED_APPS=apps, CHANNEL_LAYERS=layers) == ""

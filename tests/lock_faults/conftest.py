@@ -47,7 +47,7 @@ class Pool:
             holder.close()
 
 
-class Site:
+class LockSite:
     """Where the processes of one test and this process find the same locks."""
 
     def __init__(self, stack: ExitStack, setting: dict[str, Any], pool: Pool) -> None:
@@ -92,17 +92,17 @@ def nodes_pool() -> Iterator[Pool]:
 
 
 @contextmanager
-def _site(kind: str, request: pytest.FixtureRequest, settings: Settings) -> Iterator[Site]:
+def _site(kind: str, request: pytest.FixtureRequest, settings: Settings) -> Iterator[LockSite]:
     settings.DREF_BACKEND = setting = _setting(kind, options_of(kind, request))
     if kind == "postgres":
         setting = {**setting, "OPTIONS": {"DATABASE_ALIAS": "pg"}}  # as the processes call it
     with ExitStack() as stack:
-        yield Site(stack, setting, request.getfixturevalue(f"{kind}_pool"))
+        yield LockSite(stack, setting, request.getfixturevalue(f"{kind}_pool"))
         backends.reset()
 
 
 @pytest.fixture(params=SERVED)
-def site(request: pytest.FixtureRequest, settings: Settings) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest, settings: Settings) -> Iterator[LockSite]:
     """On the servers that the test run shares."""
     with _site(request.param, request, settings) as site:
         yield site
@@ -111,7 +111,7 @@ def site(request: pytest.FixtureRequest, settings: Settings) -> Iterator[Site]:
 class Gap(NamedTuple):
     """A site with a proxy; a holder with the options `through` has its locks, and its listener, behind it."""
 
-    site: Site
+    site: LockSite
     proxy: TcpProxy
     through: dict[str, Any]
 
@@ -132,26 +132,26 @@ def gap(request: pytest.FixtureRequest, settings: Settings) -> Iterator[Gap]:
 
 
 @pytest.fixture
-def redis_site(redis_server: HasUrl, redis_proxy: TcpProxy, redis_pool: Pool, settings: Settings) -> Iterator[Site]:
+def redis_site(redis_server: HasUrl, redis_proxy: TcpProxy, redis_pool: Pool, settings: Settings) -> Iterator[LockSite]:
     """`redis_proxy` closes after the processes have left it."""
     settings.DREF_BACKEND = setting = _setting("redis", {"URL": redis_server.url})
     with ExitStack() as stack:
-        yield Site(stack, setting, redis_pool)
+        yield LockSite(stack, setting, redis_pool)
         backends.reset()
 
 
 @pytest.fixture
-def own_redis(redis_pool: Pool, settings: Settings) -> Iterator[tuple[RedisServer, Site]]:
+def own_redis(redis_pool: Pool, settings: Settings) -> Iterator[tuple[RedisServer, LockSite]]:
     """A server that the test may stop and kill; what it acknowledged survives."""
     with RedisServer(appendonly=True, fsync="always") as server, ExitStack() as stack:
         settings.DREF_BACKEND = setting = _setting("redis", {"URL": server.url})
-        yield server, Site(stack, setting, redis_pool)
+        yield server, LockSite(stack, setting, redis_pool)
         backends.reset()
 
 
 class OwnServer(NamedTuple):
     server: Breakable
-    site: Site
+    site: LockSite
 
 
 @pytest.fixture(params=SERVED)
@@ -173,7 +173,7 @@ def own_server(request: pytest.FixtureRequest, settings: Settings) -> Iterator[O
         connections.settings["own"] = {**connections.settings["pg"], **postgres_alias(server.url)}
         settings.DREF_BACKEND = setting = _setting("postgres", {"DATABASE_ALIAS": "own"})
         with ExitStack() as stack:
-            yield OwnServer(server, Site(stack, {**setting, "OPTIONS": {"DATABASE_ALIAS": "pg"}}, pool))
+            yield OwnServer(server, LockSite(stack, {**setting, "OPTIONS": {"DATABASE_ALIAS": "pg"}}, pool))
             backends.reset()
         del connections.settings["own"]
 

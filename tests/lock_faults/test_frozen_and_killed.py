@@ -7,7 +7,7 @@ import time
 import pytest
 
 from dref_django.locks.inspection import lock_info
-from tests.lock_faults.conftest import Site
+from tests.lock_faults.conftest import LockSite
 from tests.lock_faults.holders import Holder
 from tests.locks.observing import until_awaited
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -22,7 +22,7 @@ def freeze_for(holder: Holder, seconds: float) -> None:
 
 @pytest.mark.trial
 class TestFrozenHolder:
-    def test_learns_its_loss_before_its_next_guarded_statement(self, site: Site) -> None:
+    def test_learns_its_loss_before_its_next_guarded_statement(self, site: LockSite) -> None:
         holder = site.holder()
         holder.acquire("h", "a", ttl=1)
         freeze_for(holder, 1.2)
@@ -31,7 +31,7 @@ class TestFrozenHolder:
         assert not holder.expect("checked", "h")["held"]
         holder.expect("lost", "h")
 
-    def test_another_gets_the_lock_only_when_the_lease_ran_out(self, site: Site) -> None:
+    def test_another_gets_the_lock_only_when_the_lease_ran_out(self, site: LockSite) -> None:
         holder, waiter = site.holder(), site.holder()
         first = holder.acquire("h", "a", ttl=1)
         holder.freeze()
@@ -48,7 +48,7 @@ class TestFrozenHolder:
         )  # when the holder's own window had closed, too
 
     @pytest.mark.parametrize("is_frozen", [False, True])
-    def test_another_gets_the_lock_only_after_at_most(self, site: Site, is_frozen: bool) -> None:
+    def test_another_gets_the_lock_only_after_at_most(self, site: LockSite, is_frozen: bool) -> None:
         holder, waiter = site.holder(), site.holder()
         holder.tell("acquire", "h", name="a", ttl=FOR_EVER, timeout=PATIENCE, at_most=1)
         holder.expect("acquired", "h")
@@ -60,7 +60,7 @@ class TestFrozenHolder:
         assert not holder.expect("checked", "h")["held"]
         assert second["at"] >= holder.expect("lost", "h")["trusted_until"]
 
-    def test_pause_shorter_than_the_lease_loses_nothing(self, site: Site) -> None:
+    def test_pause_shorter_than_the_lease_loses_nothing(self, site: LockSite) -> None:
         holder = site.holder()
         holder.acquire_and_renew_often("h", "a")
         freeze_for(holder, 0.3)  # it misses renewals
@@ -71,7 +71,7 @@ class TestFrozenHolder:
         holder.tell("release", "h")
         holder.expect("released", "h")
 
-    def test_late_release_touches_nothing_of_the_next_holder(self, site: Site) -> None:
+    def test_late_release_touches_nothing_of_the_next_holder(self, site: LockSite) -> None:
         holder, other = site.holder(), site.holder()
         holder.acquire("h", "a", ttl=1)
         holder.freeze()
@@ -88,7 +88,7 @@ class TestFrozenHolder:
 
 @pytest.mark.trial
 class TestFrozenWaiter:
-    def test_is_passed_over_and_served_when_it_is_back(self, site: Site) -> None:
+    def test_is_passed_over_and_served_when_it_is_back(self, site: LockSite) -> None:
         holder, frozen, waiter = site.holder(), site.holder(), site.holder()
         holder.acquire("h", "a")
         frozen.wait_for("f", "a", ttl=1)
@@ -104,7 +104,7 @@ class TestFrozenWaiter:
 
 
 class TestKilled:
-    def test_holder(self, site: Site) -> None:
+    def test_holder(self, site: LockSite) -> None:
         holder, waiter = site.holder(), site.holder()
         first = holder.acquire("h", "a", ttl=2)
         waiter.wait_for("w", "a")
@@ -114,15 +114,15 @@ class TestKilled:
         assert second["token"] > first["token"]
 
     @pytest.mark.trial
-    def test_head_of_the_queue(self, site: Site) -> None:
+    def test_head_of_the_queue(self, site: LockSite) -> None:
         self.assert_queue_survives(site, victim=0)
 
     @pytest.mark.trial
-    def test_middle_of_the_queue(self, site: Site) -> None:
+    def test_middle_of_the_queue(self, site: LockSite) -> None:
         self.assert_queue_survives(site, victim=1)
 
     @staticmethod
-    def assert_queue_survives(site: Site, victim: int) -> None:
+    def assert_queue_survives(site: LockSite, victim: int) -> None:
         holder = site.holder()
         holder.acquire("h", "a")
         waiters = [site.holder() for _ in range(3)]
@@ -141,7 +141,7 @@ class TestKilled:
         assert tokens == sorted(set(tokens))
 
     @pytest.mark.trial
-    def test_everybody(self, site: Site) -> None:
+    def test_everybody(self, site: LockSite) -> None:
         victims = [site.holder() for _ in range(3)]
         victims[0].acquire("h", "a", ttl=1)
         for number, waiter in enumerate(victims[1:]):

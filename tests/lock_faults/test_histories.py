@@ -15,7 +15,7 @@ from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.redis import RedisBackend
 from dref_django.core.commands import Inspect, Status
 from dref_django.locks.inspection import lock_info
-from tests.lock_faults.conftest import Site, url_of
+from tests.lock_faults.conftest import LockSite, url_of
 from tests.lock_faults.holders import Holder
 from tests.lock_faults.passages import Passage, faults
 from tests.support.effort import repeats
@@ -54,7 +54,7 @@ def recorded(holders: Iterable[Holder]) -> list[Passage]:
 
 
 class TestProcesses:
-    def test_four_processes_in_turn(self, site: Site) -> None:
+    def test_four_processes_in_turn(self, site: LockSite) -> None:
         holders = [site.holder() for _ in range(4)]
         for holder in holders:
             holder.tell("rounds", "r", name="a", count=40, ttl=30)
@@ -64,7 +64,7 @@ class TestProcesses:
         assert len(history) == 160
         assert not faults(history)
 
-    def test_processes_that_freeze_and_die_meanwhile(self, site: Site) -> None:
+    def test_processes_that_freeze_and_die_meanwhile(self, site: LockSite) -> None:
         holders = [site.holder() for _ in range(4)]
         for holder in holders:
             holder.tell("rounds", "r", name="a", count=10**9, ttl=1)
@@ -85,7 +85,7 @@ class TestProcesses:
 
 
 class TestRaces:
-    def test_no_expiry_rises_after_any_of_many_releases(self, site: Site) -> None:
+    def test_no_expiry_rises_after_any_of_many_releases(self, site: LockSite) -> None:
         """Two processes release while their own renewal is on its way; the server is watched by a third."""
         holders = [site.holder() for _ in range(2)]
         names = [f"race{number}" for number in range(5)]

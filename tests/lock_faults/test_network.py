@@ -7,7 +7,7 @@ import redis
 
 from dref_django.backends.redis.keys import Keys
 from dref_django.core.clock import clock
-from tests.lock_faults.conftest import Gap, OwnServer, Site
+from tests.lock_faults.conftest import Gap, LockSite, OwnServer
 from tests.locks.observing import until_awaited
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -51,7 +51,7 @@ class TestSilence:
         assert waiter.expect("acquired", "w")
 
     def test_waiters_that_hear_no_wake_up_are_served_by_their_own_look(
-        self, redis_site: Site, redis_proxy: TcpProxy, redis_server: HasUrl
+        self, redis_site: LockSite, redis_proxy: TcpProxy, redis_server: HasUrl
     ) -> None:
         """The listener's connection hears nothing; commands go through."""
         holder, waiter = redis_site.holder(), redis_site.holder(URL=redis_proxy.through(redis_server.url))
@@ -109,7 +109,7 @@ class TestServer:
 
     @pytest.mark.trial
     def test_server_that_forgot_everything_is_a_loud_loss_and_tokens_rise_all_the_same(
-        self, own_redis: tuple[RedisServer, Site]
+        self, own_redis: tuple[RedisServer, LockSite]
     ) -> None:
         server, site = own_redis
         holder, other = site.holder(), site.holder()
@@ -122,7 +122,7 @@ class TestServer:
 
 @pytest.mark.trial
 class TestConnections:
-    def test_killed_by_the_server(self, redis_site: Site, redis_server: HasUrl) -> None:
+    def test_killed_by_the_server(self, redis_site: LockSite, redis_server: HasUrl) -> None:
         holder = redis_site.holder()
         holder.acquire_and_renew_often("h", "a")
         with redis.Redis.from_url(redis_server.url) as client:
@@ -143,7 +143,7 @@ class TestConnections:
 @pytest.mark.trial
 class TestClock:
     @pytest.mark.parametrize("step", [3600, -3600])
-    def test_of_one_host_that_steps_by_an_hour_changes_nothing(self, site: Site, step: float) -> None:
+    def test_of_one_host_that_steps_by_an_hour_changes_nothing(self, site: LockSite, step: float) -> None:
         odd, even = site.holder(), site.holder()
         first = odd.acquire_and_renew_often("o", "a")
         odd.tell("step", "", seconds=step)

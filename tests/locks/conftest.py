@@ -16,7 +16,7 @@ from dref_django.backends import Backend
 from dref_django.core.clock import SYSTEM
 from dref_django.streams.hub import get_hub
 from tests.locks.renewing import renew_often
-from tests.locks.scripted import ScriptedBackend
+from tests.locks.scripted import ScriptedLockBackend
 from tests.support.kinds import KINDS, options_of
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.shared_clock import SharedClock
@@ -27,7 +27,7 @@ InThread: TypeAlias = Callable[..., concurrent.futures.Future[Any]]
 
 def backend_setting(kind: str, request: pytest.FixtureRequest) -> dict[str, Any]:
     if kind == "scripted":
-        return {"BACKEND": "tests.locks.scripted.ScriptedBackend"}
+        return {"BACKEND": "tests.locks.scripted.ScriptedLockBackend"}
     return {
         "BACKEND": kind,
         "KEY_PREFIX": f"locks-{secrets.token_hex(6)}",
@@ -58,9 +58,9 @@ def redis_backend(request: pytest.FixtureRequest, settings: Settings) -> Iterato
 
 
 @pytest.fixture
-def scripted(settings: Settings) -> Iterator[ScriptedBackend]:
-    settings.DREF_BACKEND = "tests.locks.scripted.ScriptedBackend"
-    yield cast("ScriptedBackend", backends.get_backend())
+def scripted(settings: Settings) -> Iterator[ScriptedLockBackend]:
+    settings.DREF_BACKEND = "tests.locks.scripted.ScriptedLockBackend"
+    yield cast("ScriptedLockBackend", backends.get_backend())
     backends.reset()
 
 

@@ -12,7 +12,7 @@ from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Command, Reply
 
 
-class ScriptedBackend(MemoryBackend):
+class ScriptedLockBackend(MemoryBackend):
     """`calls` are the batches that were sent."""
 
     def __init__(self, params: Params) -> None:

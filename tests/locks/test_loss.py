@@ -24,7 +24,7 @@ from dref_django.locks.lease import Grant
 from dref_django.locks.renewal import renewer_of
 from tests.locks.conftest import InThread
 from tests.locks.observing import is_free, together
-from tests.locks.scripted import ScriptedBackend, once
+from tests.locks.scripted import ScriptedLockBackend, once
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.shared_clock import SharedClock
@@ -333,7 +333,7 @@ class TestCancelledBody:
                 await asyncio.Event().wait()
 
 
-def keep_silent_once(backend: ScriptedBackend, clock: SharedClock) -> threading.Event:
+def keep_silent_once(backend: ScriptedLockBackend, clock: SharedClock) -> threading.Event:
     """The next renewal takes all the time that it is given, and gets no answer. Then the event is set."""
     over = threading.Event()
 
@@ -351,7 +351,7 @@ class TestTrustWindow:
     """A lease counts as lost when it can no longer be proven, whatever the server would say."""
 
     def test_unanswered_renewals_lose_the_lock_before_the_server_frees_it(
-        self, scripted: ScriptedBackend, clock: SharedClock
+        self, scripted: ScriptedLockBackend, clock: SharedClock
     ) -> None:
         scripted.lose_requests = lambda commands: isinstance(commands[0], Renew)
         told = threading.Event()
@@ -367,7 +367,9 @@ class TestTrustWindow:
         clock.advance(0.005)
         assert lock("a", timeout=0).acquire().token > held.token
 
-    def test_renewals_are_tried_again_while_there_is_time(self, scripted: ScriptedBackend, clock: SharedClock) -> None:
+    def test_renewals_are_tried_again_while_there_is_time(
+        self, scripted: ScriptedLockBackend, clock: SharedClock
+    ) -> None:
         failures = [True, True]
         scripted.lose_requests = lambda commands: isinstance(commands[0], Renew) and bool(failures) and failures.pop()
         with lock("a", ttl=1) as held:
@@ -376,7 +378,9 @@ class TestTrustWindow:
             assert not failures
             held.check()
 
-    def test_silent_connection_leaves_time_for_another_try(self, scripted: ScriptedBackend, clock: SharedClock) -> None:
+    def test_silent_connection_leaves_time_for_another_try(
+        self, scripted: ScriptedLockBackend, clock: SharedClock
+    ) -> None:
         """One renewal whose answer never comes must not use up the whole window."""
         silence = keep_silent_once(scripted, clock)
         with lock("a", ttl=1) as held:
@@ -386,7 +390,7 @@ class TestTrustWindow:
             held.check()
 
     def test_silence_for_a_long_lease_does_not_starve_a_short_one(
-        self, scripted: ScriptedBackend, clock: SharedClock
+        self, scripted: ScriptedLockBackend, clock: SharedClock
     ) -> None:
         silence = keep_silent_once(scripted, clock)
         with lock("long", ttl=30), lock("short", ttl=1) as short:
@@ -436,7 +440,9 @@ class TestTrustWindow:
         clock.advance(0)
         assert held.lost
 
-    def test_late_answer_does_not_bring_a_lost_lock_back(self, scripted: ScriptedBackend, clock: SharedClock) -> None:
+    def test_late_answer_does_not_bring_a_lost_lock_back(
+        self, scripted: ScriptedLockBackend, clock: SharedClock
+    ) -> None:
         held = lock("a", ttl=1).acquire()
         lost_meanwhile = []
 
@@ -451,14 +457,14 @@ class TestTrustWindow:
         assert held.remaining() == 0
 
     def test_renewal_that_comes_after_the_deadline_is_too_late_though_nobody_has_looked(
-        self, scripted: ScriptedBackend
+        self, scripted: ScriptedLockBackend
     ) -> None:
         held = LockHandle(scripted, "a", Grant("lock:a", "me/1", 1, scripted.clock.monotonic() - 1), 1)
         assert not held.extend(scripted.clock.monotonic())
         assert held.lost
         assert held.remaining() == 0
 
-    def test_check_knows_without_the_renewal_thread(self, scripted: ScriptedBackend) -> None:
+    def test_check_knows_without_the_renewal_thread(self, scripted: ScriptedLockBackend) -> None:
         """As after SIGSTOP: the holder asks before its renewal thread had a chance to find out."""
         held = LockHandle(scripted, "a", Grant("lock:a", "me/1", 1, scripted.clock.monotonic() - 1), 1)
         with pytest.raises(LockLost, match=r"could not be renewed within its lease of 1 s"):
@@ -466,7 +472,7 @@ class TestTrustWindow:
         assert held.lost
 
     def test_grant_that_took_longer_than_the_lease_is_asked_for_again(
-        self, scripted: ScriptedBackend, clock: SharedClock
+        self, scripted: ScriptedLockBackend, clock: SharedClock
     ) -> None:
         is_first = once(Acquire)
         scripted.after_send = lambda commands: clock.advance(1.1 if is_first(commands) else 0, announce=False)

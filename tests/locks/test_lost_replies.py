@@ -11,7 +11,7 @@ from dref_django import DRef, Unavailable, backends, lock
 from dref_django.core.commands import Acquire, Release, Renew, Reply, Status
 from dref_django.locks.inspection import lock_info
 from tests.locks.renewing import until_renewed
-from tests.locks.scripted import ScriptedBackend, once
+from tests.locks.scripted import ScriptedLockBackend, once
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
 from tests.support.servers import HasUrl
@@ -20,7 +20,7 @@ from tests.support.servers import HasUrl
 class TestScripted:
     @pytest.mark.parametrize("kind", [Acquire, Renew, Release])
     @pytest.mark.usefixtures("frequent_renewals")
-    def test_lost_reply_is_no_loss(self, kind: type, scripted: ScriptedBackend) -> None:
+    def test_lost_reply_is_no_loss(self, kind: type, scripted: ScriptedLockBackend) -> None:
         scripted.lose_replies = once(kind)
         with lock("a", ttl=FOR_EVER) as held:
             until_renewed(held, 2)
@@ -29,20 +29,20 @@ class TestScripted:
 
     @pytest.mark.parametrize("kind", [Acquire, Renew, Release])
     @pytest.mark.usefixtures("frequent_renewals")
-    def test_lost_request_is_no_loss(self, kind: type, scripted: ScriptedBackend) -> None:
+    def test_lost_request_is_no_loss(self, kind: type, scripted: ScriptedLockBackend) -> None:
         scripted.lose_requests = once(kind)
         with lock("a", ttl=FOR_EVER) as held:
             until_renewed(held, 2)
             held.check()
         assert lock_info("a") is None
 
-    async def test_async_release_whose_reply_is_lost_is_no_loss(self, scripted: ScriptedBackend) -> None:
+    async def test_async_release_whose_reply_is_lost_is_no_loss(self, scripted: ScriptedLockBackend) -> None:
         scripted.lose_replies = once(Release)
         async with lock("a"):
             pass
         await lock("a", timeout=0).aacquire()
 
-    def test_token_stays_the_same_when_the_grant_was_lost_on_the_way(self, scripted: ScriptedBackend) -> None:
+    def test_token_stays_the_same_when_the_grant_was_lost_on_the_way(self, scripted: ScriptedLockBackend) -> None:
         scripted.lose_replies = once(Acquire)
         with lock("a") as held:
             found = lock_info("a")
@@ -83,20 +83,20 @@ class TestOutOfReach:
             ref.update(overtaken)
 
     def test_block_ends_though_the_release_cannot_be_sent(
-        self, scripted: ScriptedBackend, settings: Settings, caplog: pytest.LogCaptureFixture
+        self, scripted: ScriptedLockBackend, settings: Settings, caplog: pytest.LogCaptureFixture
     ) -> None:
-        settings.DREF_BACKEND = {"BACKEND": "tests.locks.scripted.ScriptedBackend", "TIMEOUT": 0.1}
+        settings.DREF_BACKEND = {"BACKEND": "tests.locks.scripted.ScriptedLockBackend", "TIMEOUT": 0.1}
         backend = backends.get_backend()
-        assert isinstance(backend, ScriptedBackend)
+        assert isinstance(backend, ScriptedLockBackend)
         with lock("a", "b"):
             backend.lose_requests = lambda commands: True
         assert "could not be released and will expire" in caplog.text
         backend.lose_requests = lambda commands: False
 
     def test_release_of_a_handle_raises_and_can_be_repeated(self, settings: Settings) -> None:
-        settings.DREF_BACKEND = {"BACKEND": "tests.locks.scripted.ScriptedBackend", "TIMEOUT": 0.1}
+        settings.DREF_BACKEND = {"BACKEND": "tests.locks.scripted.ScriptedLockBackend", "TIMEOUT": 0.1}
         backend = backends.get_backend()
-        assert isinstance(backend, ScriptedBackend)
+        assert isinstance(backend, ScriptedLockBackend)
         guard = lock("a")
         held = guard.acquire()
         backend.lose_requests = lambda commands: True
@@ -108,9 +108,9 @@ class TestOutOfReach:
         backends.reset()
 
     def test_acquire_that_fails_leaves_nothing_behind(self, settings: Settings) -> None:
-        settings.DREF_BACKEND = {"BACKEND": "tests.locks.scripted.ScriptedBackend", "TIMEOUT": 0.1}
+        settings.DREF_BACKEND = {"BACKEND": "tests.locks.scripted.ScriptedLockBackend", "TIMEOUT": 0.1}
         backend = backends.get_backend()
-        assert isinstance(backend, ScriptedBackend)
+        assert isinstance(backend, ScriptedLockBackend)
         backend.lose_replies = lambda commands: isinstance(commands[0], Acquire)
         with pytest.raises(Unavailable):
             lock("a", ttl=FOR_EVER).acquire()

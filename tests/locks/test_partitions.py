@@ -15,7 +15,7 @@ from dref_django.backends import Backend
 from dref_django.core.commands import Command, ScanLeases
 from dref_django.locks.handle import LockHandle
 from dref_django.locks.inspection import break_lock
-from tests.locks.scripted import ScriptedBackend
+from tests.locks.scripted import ScriptedLockBackend
 from tests.support.children import PATIENCE, Child
 from tests.support.patience import FOR_EVER
 from tests.support.processes import wait_until
@@ -175,7 +175,7 @@ class TestLoss:
         second.stop()
 
     @pytest.mark.trial
-    def test_gained_and_lost_alternate_when_all_is_lost_within_a_round(self, scripted: ScriptedBackend) -> None:
+    def test_gained_and_lost_alternate_when_all_is_lost_within_a_round(self, scripted: ScriptedLockBackend) -> None:
         told: list[tuple[int, str]] = []
         rounds = [0]
 

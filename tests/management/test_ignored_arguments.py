@@ -4,7 +4,7 @@ import pytest
 
 from dref_django import Counter, Log
 from dref_django.testing import isolate
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.management.conftest import dref
 
 
@@ -36,7 +36,7 @@ def test_nothing_is_changed(line, reason, tmp_path, monkeypatch):
 
 @pytest.mark.trial
 def test_only_the_named_node_is_recovered(tmp_path):
-    site = Site(tmp_path, None)
+    site = ModelSite(tmp_path, None)
     site.settings["DREF_BACKENDS"] = {"default": {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": str(tmp_path / "node")}}}
     site.run('Counter("invoices").set(1)')
     site.run("""

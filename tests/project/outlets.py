@@ -85,7 +85,7 @@ class Contract:
     ends: date | None = None
 
 
-class Site:
+class MarkedSite:
     """Declares the refs, and stores the secrets if the backend works."""
 
     def __init__(self, works, registry, spans, caplog):

@@ -18,7 +18,7 @@ from tests.management.conftest import dref
 from tests.schedules.queues import has_adopted, until
 from tests.schedules.running import schedulers
 from tests.schedules.trouble import YEAR
-from tests.schedules.world import START, World
+from tests.schedules.world import START, ScheduleWorld
 
 HOUR = timedelta(hours=1)
 DECLARED = Schedule("billing", print, "0 3 * * *", timezone="UTC")
@@ -30,7 +30,7 @@ def at_hour(hour):
 
 def hours_run(*stretches):
     """Each stretch is the schedule as its hosts see it, and the hour up to which they run."""
-    world, now, ran = World(), 0, []
+    world, now, ran = ScheduleWorld(), 0, []
     world.state = adopt(DECLARED, ScheduleState(), START)
     for world.schedule, until_hour in stretches:
         world.state = adopt(world.schedule, world.state, START + now * HOUR) or world.state
@@ -56,7 +56,7 @@ def test_daily_job_runs_once_a_day_when_the_older_release_ends(hour, upgrade, ex
 
 
 def test_occurrence_that_is_due_survives_the_change_and_nothing_else_is_made_up_for():
-    world = World()
+    world = ScheduleWorld()
     world.state = leave_times(DECLARED, adopt(DECLARED, ScheduleState(), START), START + 4 * HOUR)
     world.schedule = at_hour(2)
     assert world.work_off(START + 4 * HOUR) == [START + 3 * HOUR]
@@ -81,14 +81,14 @@ def test_change_starts_only_what_the_old_times_would_have_started(options, state
 
 
 def test_frequent_job_that_is_made_daily_runs_the_next_morning():
-    world = World()
+    world = ScheduleWorld()
     world.work_off(START + 23 * HOUR)
     world.schedule = with_times(world.schedule, Times("0 5 * * *", "UTC", "ann", START))
     assert world.work_off(START + 29 * HOUR) == [START + 29 * HOUR]
 
 
 def test_job_that_was_moved_earlier_is_not_late_until_its_declared_time():
-    world = World()
+    world = ScheduleWorld()
     world.schedule, world.state = at_hour(1), adopt(DECLARED, ScheduleState(), START)
     assert world.work_off(START + HOUR) == [START + HOUR]
     assert not is_late(world.schedule, world.state, START + 2 * HOUR)

@@ -21,11 +21,11 @@ from dref_django.schedules.rules import (
     resume,
     wake_at,
 )
-from tests.schedules.world import MINUTE, START, World
+from tests.schedules.world import MINUTE, START, ScheduleWorld
 
 
 def test_occurrence_is_claimed_once() -> None:
-    world = World()
+    world = ScheduleWorld()
     assert world.claim(START + MINUTE * 0.9) is None
     run = world.claim(START + MINUTE)
     assert run is not None
@@ -34,29 +34,29 @@ def test_occurrence_is_claimed_once() -> None:
 
 
 def test_nothing_before_the_first_start_is_made_up_for() -> None:
-    world = World(missed="all")
+    world = ScheduleWorld(missed="all")
     assert wake_at(world.schedule, world.state) == START + MINUTE
 
 
 @pytest.mark.parametrize(("missed", "expected"), [("once", [60]), ("skip", []), ("all", list(range(1, 61)))])
 def test_after_an_outage(missed: str, expected: list[int]) -> None:
-    world = World(missed=missed, grace=30)
+    world = ScheduleWorld(missed=missed, grace=30)
     assert world.work_off(START + 60.75 * MINUTE) == [START + number * MINUTE for number in expected]
     assert (world.outcomes() == [Outcome.MISSED]) == (missed == "skip")
 
 
 def test_missed_skip_starts_what_is_within_its_grace():
-    assert World(missed="skip", grace=30).work_off(START + 60.25 * MINUTE) == [START + 60 * MINUTE]
+    assert ScheduleWorld(missed="skip", grace=30).work_off(START + 60.25 * MINUTE) == [START + 60 * MINUTE]
 
 
 def test_all_is_bounded() -> None:
-    world = World(missed="all")
+    world = ScheduleWorld(missed="all")
     planned = world.work_off(START + 1000 * MINUTE)
     assert planned == [START + number * MINUTE for number in range(1001 - MOST_MISSED, 1001)]
 
 
 def test_overlap_skip_leaves_out() -> None:
-    world = World()
+    world = ScheduleWorld()
     run = world.claim(START + MINUTE)
     assert world.claim(START + 2 * MINUTE) is None
     assert world.claim(START + 3 * MINUTE) is None
@@ -66,7 +66,7 @@ def test_overlap_skip_leaves_out() -> None:
 
 
 def test_overlap_skip_leaves_out_what_was_due_while_an_asked_run_went_on() -> None:
-    world = World()
+    world = ScheduleWorld()
     planned = world.claim(START + MINUTE)
     world.state = replace(world.state, requests=(RunRequest(START + 1.5 * MINUTE, "ann"),))
     world.finish(planned, START + 3.5 * MINUTE)
@@ -79,7 +79,7 @@ def test_overlap_skip_leaves_out_what_was_due_while_an_asked_run_went_on() -> No
 
 @pytest.mark.parametrize("requests", [(), (RunRequest(START + 2.6 * MINUTE, "ann"),)])
 def test_overlap_skip_keeps_a_request_and_a_missed_occurrence_until_the_run_has_ended(requests):
-    world, now = World(missed="all"), START + 2.7 * MINUTE
+    world, now = ScheduleWorld(missed="all"), START + 2.7 * MINUTE
     run = world.claim(START + 2.5 * MINUTE)
     world.state = replace(world.state, requests=requests)
     assert world.claim(now) is None
@@ -88,7 +88,7 @@ def test_overlap_skip_keeps_a_request_and_a_missed_occurrence_until_the_run_has_
 
 
 def test_overlap_wait_starts_afterwards() -> None:
-    world = World(overlap="wait")
+    world = ScheduleWorld(overlap="wait")
     run = world.claim(START + MINUTE)
     assert world.claim(START + 3 * MINUTE) is None
     assert wake_at(world.schedule, world.state) is None
@@ -97,12 +97,12 @@ def test_overlap_wait_starts_afterwards() -> None:
 
 
 def test_overlap_allow_starts_at_once() -> None:
-    world = World(overlap="allow")
+    world = ScheduleWorld(overlap="allow")
     assert all(world.claim(START + number * MINUTE) for number in range(1, 4))
 
 
 def test_run_of_a_dead_host_is_lost() -> None:
-    world = World()
+    world = ScheduleWorld()
     run = world.claim(START + MINUTE)
     assert run is not None
     assert world.claim(START + MINUTE * 1.5, ended=("a",), session="b") is None
@@ -112,13 +112,13 @@ def test_run_of_a_dead_host_is_lost() -> None:
 
 
 def test_lost_run_does_not_cost_the_next_occurrence():
-    world = World()
+    world = ScheduleWorld()
     world.claim(START + MINUTE)
     assert world.claim(START + 2.5 * MINUTE, ended=("a",)).planned == START + 2 * MINUTE
 
 
 def test_host_that_was_cut_off_changes_nothing_once_its_run_is_retried_or_forgotten():
-    world = World(retry=True)
+    world = ScheduleWorld(retry=True)
     run = world.claim(START + MINUTE)
     world.claim(START + 1.5 * MINUTE, ended=("a",))
     for state in (world.state, ScheduleState()):
@@ -126,7 +126,7 @@ def test_host_that_was_cut_off_changes_nothing_once_its_run_is_retried_or_forgot
 
 
 def test_retry_starts_it_again_but_not_for_ever() -> None:
-    world = World(retry=True)
+    world = ScheduleWorld(retry=True)
     world.claim(START + MINUTE)
     now = START + MINUTE * 1.1
     attempts = [world.claim(now, ended=("a",)) for _ in range(MOST_ATTEMPTS + 1)]
@@ -141,7 +141,7 @@ def test_retry_starts_it_again_but_not_for_ever() -> None:
 
 
 def test_what_was_not_started_is_given_back() -> None:
-    world = World()
+    world = ScheduleWorld()
     run = world.claim(START + MINUTE)
     assert run is not None
     world.state = give_back(world.state, run) or world.state
@@ -152,7 +152,7 @@ def test_what_was_not_started_is_given_back() -> None:
 
 
 def test_history_is_bounded_and_keeps_what_runs() -> None:
-    world = World(overlap="allow")
+    world = ScheduleWorld(overlap="allow")
     first = world.claim(START + MINUTE)
     for number in range(2, 100):
         world.finish(world.claim(START + number * MINUTE), START + number * MINUTE)
@@ -161,14 +161,14 @@ def test_history_is_bounded_and_keeps_what_runs() -> None:
 
 
 def test_late() -> None:
-    world = World(grace=30)
+    world = ScheduleWorld(grace=30)
     assert not is_late(world.schedule, world.state, START + MINUTE * 1.4)
     assert is_late(world.schedule, world.state, START + MINUTE * 1.6)
     assert not is_late(world.schedule, replace(world.state, paused_by="ann"), START + MINUTE * 1.6)
 
 
 def test_after_the_clock_of_the_server_was_ahead_a_schedule_is_late_until_it_is_resumed() -> None:
-    world = World()
+    world = ScheduleWorld()
     world.finish(world.claim(START + 999 * MINUTE), START + 999 * MINUTE)
     now = START + 5.5 * MINUTE
     assert world.claim(now) is None
@@ -179,21 +179,21 @@ def test_after_the_clock_of_the_server_was_ahead_a_schedule_is_late_until_it_is_
 
 
 def test_resuming_on_a_host_that_is_a_little_behind_repeats_nothing() -> None:
-    world = World()
+    world = ScheduleWorld()
     world.finish(world.claim(START + MINUTE), START + MINUTE)
     world.state = resume(replace(world.state, paused_by="ann"), START + 0.99 * MINUTE) or world.state
     assert not world.work_off(START + MINUTE)
 
 
 def test_resuming_skips_what_was_due_during_the_pause():
-    world, now = World(), START + 5.5 * MINUTE
+    world, now = ScheduleWorld(), START + 5.5 * MINUTE
     assert resume(world.state, now) is None
     world.state = resume(pause(world.state, "ann"), now)
     assert world.work_off(now) == []
 
 
 def test_another_timetable_counts_from_now_on() -> None:
-    world = World()
+    world = ScheduleWorld()
     other = Schedule("report", print, every=7)
     assert adopt(world.schedule, world.state, START + 9 * MINUTE) is None
     state = adopt(other, world.state, START + 9 * MINUTE)
@@ -203,16 +203,16 @@ def test_another_timetable_counts_from_now_on() -> None:
 
 
 def test_state_that_the_back_end_has_lost_begins_anew() -> None:
-    world = World()
+    world = ScheduleWorld()
     world.state = ScheduleState()
     assert world.claim(START + 5.5 * MINUTE) is None
     assert wake_at(world.schedule, world.state) == START + 6 * MINUTE
 
 
 def test_tokens_fall_neither_with_a_pause_nor_with_a_lost_state():
-    world = World()
+    world = ScheduleWorld()
     token = world.claim(START + MINUTE).token
-    assert pause(world.state, "ann").token == token < World().claim(START + 2 * MINUTE).token
+    assert pause(world.state, "ann").token == token < ScheduleWorld().claim(START + 2 * MINUTE).token
 
 
 ANEW = ScheduleState(timetable="every 60 s")

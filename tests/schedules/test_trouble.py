@@ -17,7 +17,7 @@ from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
 from tests.schedules.running import schedulers
 from tests.schedules.trouble import YEAR, hanging, logged
-from tests.schedules.world import MINUTE, START, World
+from tests.schedules.world import MINUTE, START, ScheduleWorld
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -104,7 +104,7 @@ def test_each_skip_is_logged_and_does_not_hide_the_run(clock, caplog):
     [({}, 1.5), ({"overlap": "wait"}, 1.5), ({"time_limit": 600}, 10), ({"overlap": "allow"}, None)],
 )
 def test_when_a_run_counts_as_stuck(options, after):
-    world = World(grace=30, **options)
+    world = ScheduleWorld(grace=30, **options)
     run = world.claim(START + MINUTE)
     assert stuck_run(world.schedule, world.state, run.started + (after or 999) * MINUTE) is None
     if after:
@@ -112,7 +112,7 @@ def test_when_a_run_counts_as_stuck(options, after):
 
 
 def test_failure_is_not_hidden_by_what_it_has_held_up():
-    world = World()
+    world = ScheduleWorld()
     run = world.claim(START + MINUTE)
     world.claim(START + 2 * MINUTE)
     state = records.rules.finish(world.state, run, START + 2.5 * MINUTE, Outcome.FAILED)
@@ -125,7 +125,9 @@ def test_later_runs_hide_no_stuck_run_and_are_no_failure_before_they_end():
     runs = tuple(
         Run(START, token, START, each) for token, each in enumerate(map(Outcome, ["running", "ok", "running"]))
     )
-    status = records.ScheduleStatus(World().schedule, ScheduleState(runs=runs), None, is_late=False, stuck=runs[0])
+    status = records.ScheduleStatus(
+        ScheduleWorld().schedule, ScheduleState(runs=runs), None, is_late=False, stuck=runs[0]
+    )
     assert (status.has_failed, status.last) == (False, runs[0])
 
 
@@ -147,7 +149,7 @@ def test_request_and_pause_are_recorded_once_with_who_made_them(clock, caplog):
     ],
 )
 def test_what_is_given_up_is_logged(caplog, options, minutes, ended, event, text):
-    world = World(**options)
+    world = ScheduleWorld(**options)
     world.claim(START + MINUTE)
     before = world.state
     world.claim(START + minutes * MINUTE, ended=ended, session="b")

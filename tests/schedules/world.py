@@ -10,7 +10,7 @@ START = datetime(2026, 1, 1, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)
 
 
-class World:
+class ScheduleWorld:
     """One schedule that is due each minute, and a host that asks for work."""
 
     def __init__(self, **options: Any) -> None:

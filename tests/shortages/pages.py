@@ -19,7 +19,7 @@ class Everybody(Policy):
     allows_log = allows
 
 
-class Page:
+class ScenarioPage:
     """Starts the server's event loop. After `open()`, `received` has all that the server has sent."""
 
     def __init__(self):

@@ -27,7 +27,7 @@ from dref_django.monitoring import health
 from tests.support.patience import FOR_EVER, PATIENCE
 
 from .models import Article, Product, articles_changed
-from .pages import Page
+from .pages import ScenarioPage
 from .site import REFUSALS
 
 SCENARIOS = {}
@@ -362,7 +362,7 @@ def rows_in_a_template(site):
 @in_both_processes
 def page_with_a_value(site):
     site.elsewhere(lambda: notice.set("closed"))
-    page = Page()
+    page = ScenarioPage()
     yield
     page.open(type="watch", names=["notice"])
     site.until(lambda: "closed" in page.received)
@@ -372,7 +372,7 @@ def page_with_a_value(site):
 @in_both_processes
 def page_with_a_log(site):
     site.elsewhere(lambda: bool(orders.append("first")))
-    page = Page()
+    page = ScenarioPage()
     yield
     page.open(type="follow", logs={"orders": {"last": 1}})
     site.until(lambda: "first" in page.received)
@@ -382,7 +382,7 @@ def page_with_a_log(site):
 @in_both_processes
 def page_with_a_column(site):
     html = site.elsewhere(lambda: render("{% dref row.title %}", row=Article.objects.create(title="news")))
-    page = Page()
+    page = ScenarioPage()
     yield
     page.open(type="watch", names=re.findall(r' name="([^"]*)"', html))
     site.until(lambda: "news" in page.received)

@@ -42,7 +42,7 @@ def configure(backend, databases):
     django.setup()
 
 
-class Site:
+class ScenarioSite:
     """What a scenario can do besides calling the package."""
 
     def __init__(self, heals_at_next_use):
@@ -107,7 +107,7 @@ def main(name, place, heals_at_next_use, backend, databases):
     configure(backend, databases)
     from .scenarios import SCENARIOS
 
-    site = Site(heals_at_next_use)
+    site = ScenarioSite(heals_at_next_use)
     log = logging.handlers.BufferingHandler(sys.maxsize)
     logging.basicConfig(handlers=[log, logging.StreamHandler()])
     shortage = Shortage(place, seconds=backend["TIMEOUT"] + 0.5)

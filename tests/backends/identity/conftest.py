@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.servers import RedisServer
 
-from .site import Site
+from .site import GuardedSite
 
 
 @pytest.fixture
@@ -15,6 +15,6 @@ def server():
 
 @pytest.fixture
 def site(tmp_path, server):
-    with Site(tmp_path) as site:
+    with GuardedSite(tmp_path) as site:
         site.use("redis", {"URL": server.url})
         yield site

@@ -5,13 +5,13 @@ import secrets
 
 from django.db import connection
 
-from .site import Site
+from .site import GuardedSite
 
 SESSION = {"mysql": "SELECT CONNECTION_ID()", "postgresql": "SELECT pg_backend_pid()"}
 
 
 def count_sessions_of_two_workers(folder, database, backend, options):
-    with Site(folder) as site:
+    with GuardedSite(folder) as site:
         site.settings["DATABASES"] = {"default": database}
         site.use(backend, options, KEY_PREFIX=secrets.token_hex(8))
         site.running().end()

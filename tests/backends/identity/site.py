@@ -123,7 +123,7 @@ class Process:
         self._python.stdout.close()
 
 
-class Site(ExitStack):
+class GuardedSite(ExitStack):
     def __init__(self, folder):
         super().__init__()
         self.folder = folder

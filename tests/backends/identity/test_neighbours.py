@@ -7,7 +7,7 @@ import pytest
 
 from tests.releases.stores import conninfo, new_database
 
-from .site import Site
+from .site import GuardedSite
 
 pytestmark = pytest.mark.trial
 
@@ -23,7 +23,7 @@ def schemas(tmp_path, postgres_server):
         sites = []
         for name, path in {"public": "public", "shop": "shop,public"}.items():
             (tmp_path / name).mkdir()
-            site = stack.enter_context(Site(tmp_path / name))
+            site = stack.enter_context(GuardedSite(tmp_path / name))
             site.settings["INSTALLED_APPS"].append("django.contrib.contenttypes")
             site.settings["DATABASES"] = {"default": {**database, "OPTIONS": {"options": f"-c search_path={path}"}}}
             site.use("postgres", {})
@@ -59,7 +59,7 @@ def test_forgetting_a_copy_that_staging_uses_reports_no_loss(site, server, tmp_p
     target = f"{server.url}?key_prefix=staging"
     site.once(copy("default", target, "--once"))
     (tmp_path / "staging").mkdir()
-    with Site(tmp_path / "staging") as staging:
+    with GuardedSite(tmp_path / "staging") as staging:
         staging.use("redis", {"URL": server.url}, KEY_PREFIX="staging")
         assert staging.once("manage('migrate')", "views.increment(), reasons()") == [42, ""]
 

@@ -41,7 +41,7 @@ def make_leader(backend: RaftBackend, node: str) -> None:
     wait_until(leads, f"node {node} to lead", PATIENCE)
 
 
-class Process(Worker):
+class KillableWorker(Worker):
     """A worker that may also be killed."""
 
     is_dead = False
@@ -83,7 +83,7 @@ class Process(Worker):
             super().close()
 
 
-class BareNode(Process):
+class BareNode(KillableWorker):
     """A process that is a node and takes no orders: it starts in half the time."""
 
     module = "tests.backends.raft.bare_node"
@@ -94,11 +94,11 @@ class Cluster:
     node that listens nowhere."""
 
     def __init__(self, directory: Path, size: int = 3, *, bare: bool = False) -> None:
-        self._kind = BareNode if bare else Process
+        self._kind = BareNode if bare else KillableWorker
         self.ports = [free_port() for _ in range(size)]
         self.prefix = secrets.token_hex(6)
         self.directory = directory
-        self.processes: list[Process] = []
+        self.processes: list[KillableWorker] = []
         self.timeout = TIMEOUT
         """Seconds that an operation of a process that is started from now on takes at most."""
         self._client: RaftBackend | None = None
@@ -138,21 +138,21 @@ class Cluster:
         """What its process is started by."""
         return ()
 
-    def start(self, node: int, **more: Any) -> Process:
+    def start(self, node: int, **more: Any) -> KillableWorker:
         self.processes.append(self._kind(self.environment(node, **more), self.wrapper(node)))
         return self.processes[-1]
 
-    def start_all(self) -> list[Process]:
+    def start_all(self) -> list[KillableWorker]:
         """A process for each node, once the cluster serves."""
         processes = [self.start(node) for node in range(len(self.ports))]
-        if self._kind is Process:
+        if self._kind is KillableWorker:
             for process in processes:
                 process.tell("call", name="warm-up", kind="counter", method="increment", args=[], kwargs={})
         self.status()
         return processes
 
     @property
-    def alive(self) -> list[Process]:
+    def alive(self) -> list[KillableWorker]:
         return [process for process in self.processes if not process.is_dead]
 
     def kill_all(self) -> None:

@@ -22,12 +22,17 @@ from typing import Any
 import django
 
 from dref_django.backends.raft.cluster.diagnosis import node_statuses
-from tests.backends.raft.clusters import Cluster, Process
+from tests.backends.raft.clusters import Cluster, KillableWorker
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
 HOSTS = 3
-WAYS = ((True, Process.kill), (False, Process.close), (False, Process.kill), (True, Process.close))
+WAYS = (
+    (True, KillableWorker.kill),
+    (False, KillableWorker.close),
+    (False, KillableWorker.kill),
+    (True, KillableWorker.close),
+)
 """Whether the new host starts first, and how the old one ends."""
 
 
@@ -38,7 +43,7 @@ class Containers(Cluster):
         super().__init__(directory, HOSTS * (rounds + 1), bare=True)
         self._running = deque(range(HOSTS))
         self._unused = iter(range(HOSTS, len(self.ports)))
-        self._hosts: dict[int, Process] = {}
+        self._hosts: dict[int, KillableWorker] = {}
 
     def options(self, node: int, **more: Any) -> dict[str, Any]:
         return super().options(node, BOOTSTRAP_EXPECT=HOSTS, CLUSTER=self.prefix, **more)

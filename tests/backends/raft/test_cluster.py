@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.backends.raft.clusters import Cluster, Process
+from tests.backends.raft.clusters import Cluster, KillableWorker
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -25,14 +25,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def begin_loads(processes: list[Process]) -> None:
+def begin_loads(processes: list[KillableWorker]) -> None:
     for place, process in enumerate(processes):
         process.ask("load", name=f"load-{place}", way="increment")
     for place, process in enumerate(processes):
         process.wait_for_progress(f"load-{place}", BURST)
 
 
-def check_stopped(cluster: Cluster, process: Process, name: str) -> None:
+def check_stopped(cluster: Cluster, process: KillableWorker, name: str) -> None:
     """Ends a load; every acknowledged increment is there once, and beyond them at most what nobody knows of."""
     outcome = process.ask("stop", name=name)
     stored = cluster.value(name)

@@ -34,7 +34,7 @@ from dref_django.core.commands import Add, Read, Write
 from dref_django.core.store import VERSION
 from dref_django.exceptions import Unavailable
 from dref_django.testing.conformance import Listener
-from tests.backends.raft.clusters import Cluster, Process
+from tests.backends.raft.clusters import Cluster, KillableWorker
 from tests.faults.driver import ROOT, run_python
 from tests.support.forked import module, run
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -428,6 +428,6 @@ def end_of_log(cluster, node):
         return max(((entry.term, entry.index) for entry in storage.entries()), default=(0, 0))
 
 
-def kill_all(processes: list[Process]) -> None:
+def kill_all(processes: list[KillableWorker]) -> None:
     for process in processes:
         process.kill()

@@ -22,7 +22,7 @@ def run(*command: str, env: dict[str, str] | None = None) -> str:
     return done.stdout
 
 
-class Replica:
+class ServiceContainer:
     """A container of the service, by its id."""
 
     def __init__(self, container: str) -> None:
@@ -124,8 +124,8 @@ class Compose:
         except TimeoutError as error:
             raise AssertionError(self.run("logs")) from error
 
-    def replicas(self) -> list[Replica]:
+    def replicas(self) -> list[ServiceContainer]:
         """Those that run."""
         labels = {"project": self._name, "service": SERVICE}
         filters = [f"--filter=label=com.docker.compose.{label}={value}" for label, value in labels.items()]
-        return [Replica(container) for container in run("docker", "ps", "--quiet", *filters).split()]
+        return [ServiceContainer(container) for container in run("docker", "ps", "--quiet", *filters).split()]

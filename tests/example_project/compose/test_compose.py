@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.example_project.compose.engine import PATIENCE, Compose, Replica, run
+from tests.example_project.compose.engine import PATIENCE, Compose, ServiceContainer, run
 from tests.example_project.containers.recipe import ROOT
 from tests.example_project.terminal import ChatTerminal
 from tests.support.processes import wait_until
@@ -24,7 +24,7 @@ def project() -> Iterator[Compose]:
 
 
 @pytest.fixture
-def replicas(project: Compose) -> list[Replica]:
+def replicas(project: Compose) -> list[ServiceContainer]:
     """Those that run, which agree on one leader."""
     found = project.replicas()
     wait_until(lambda: agree(found), "the replicas to agree", PATIENCE)
@@ -36,31 +36,31 @@ def name() -> str:
     return f"counter-{uuid4().hex[:8]}"
 
 
-def agree(replicas: list[Replica]) -> bool:
+def agree(replicas: list[ServiceContainer]) -> bool:
     """Whether each sees all of them at their addresses, following the same leader."""
     views = [sorted((row["address"], row["role"]) for row in replica.members()) for replica in replicas]
     addresses = sorted(replica.address for replica in replicas)
     return all(view == views[0] for view in views) and [address for address, _ in views[0]] == addresses
 
 
-def leader_of(replicas: list[Replica]) -> Replica:
+def leader_of(replicas: list[ServiceContainer]) -> ServiceContainer:
     rows = replicas[0].members()
     (address,) = [row["address"] for row in rows if row["role"] == "leader"]
     (found,) = [replica for replica in replicas if replica.address == address]
     return found
 
 
-def nodes(replica: Replica) -> set[str]:
+def nodes(replica: ServiceContainer) -> set[str]:
     return {row["node"] for row in replica.members()}
 
 
-def test_what_one_replica_writes_all_read(replicas: list[Replica], name: str) -> None:
+def test_what_one_replica_writes_all_read(replicas: list[ServiceContainer], name: str) -> None:
     for count, replica in enumerate(replicas, start=1):
         assert replica.dref("add", name, "1", "--new") == str(count)
     assert {replica.dref("get", name) for replica in replicas} == {str(len(replicas))}
 
 
-def test_what_is_said_on_one_page_is_on_all(replicas: list[Replica], name: str) -> None:
+def test_what_is_said_on_one_page_is_on_all(replicas: list[ServiceContainer], name: str) -> None:
     visitors = [replica.visitor() for replica in replicas]
     visitors[0].post("say/", text=name)
     assert all(name in visitor.load("cluster/") for visitor in visitors)
@@ -100,7 +100,7 @@ def test_recovery_of_the_manual_keeps_the_values(name):
         assert [replica.dref("get", name) for replica in project.replicas()] == ["7"] * 3
 
 
-def test_killed_leader_is_followed_and_comes_back_as_itself(replicas: list[Replica], name: str) -> None:
+def test_killed_leader_is_followed_and_comes_back_as_itself(replicas: list[ServiceContainer], name: str) -> None:
     leader, members = leader_of(replicas), nodes(replicas[0])
     others = [replica for replica in replicas if replica is not leader]
     leader.kill()
@@ -110,7 +110,9 @@ def test_killed_leader_is_followed_and_comes_back_as_itself(replicas: list[Repli
     assert nodes(leader) == members
 
 
-def test_leader_without_network_is_followed_and_rejoins(project: Compose, replicas: list[Replica], name: str) -> None:
+def test_leader_without_network_is_followed_and_rejoins(
+    project: Compose, replicas: list[ServiceContainer], name: str
+) -> None:
     leader, members = leader_of(replicas), nodes(replicas[0])
     others = [replica for replica in replicas if replica is not leader]
     run("docker", "network", "disconnect", project.network, leader.container)
@@ -121,7 +123,7 @@ def test_leader_without_network_is_followed_and_rejoins(project: Compose, replic
     assert nodes(leader) == members
 
 
-def test_one_more_replica_joins(project: Compose, replicas: list[Replica], name: str) -> None:
+def test_one_more_replica_joins(project: Compose, replicas: list[ServiceContainer], name: str) -> None:
     replicas[0].dref("add", name, "1", "--new")
     members = nodes(replicas[0])
     project.scale(len(replicas) + 1)
@@ -131,7 +133,9 @@ def test_one_more_replica_joins(project: Compose, replicas: list[Replica], name:
     assert members < nodes(fresh)
 
 
-def test_stopped_and_started_project_has_all_it_had(project: Compose, replicas: list[Replica], name: str) -> None:
+def test_stopped_and_started_project_has_all_it_had(
+    project: Compose, replicas: list[ServiceContainer], name: str
+) -> None:
     replicas[0].dref("add", name, "1", "--new")
     members = nodes(replicas[0])
     project.run("stop")

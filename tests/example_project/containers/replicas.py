@@ -27,7 +27,7 @@ NAMES = Path(__file__).parent / "names"
 class Replica:
     """One "container". Its volume outlives its process, its address may be another each time."""
 
-    def __init__(self, stage: Stage, number: int) -> None:
+    def __init__(self, stage: ReplicaStage, number: int) -> None:
         self.volume = stage.directory / f"node-{number}"
         self.web = free_port()
         self.address = ""
@@ -82,7 +82,7 @@ class Replica:
         return [sys.executable, *(["-m", *moved] if moved[0] != "python" else moved[1:])]
 
 
-class Stage:
+class ReplicaStage:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.log = directory / "log"

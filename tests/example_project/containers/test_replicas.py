@@ -9,15 +9,15 @@ import pytest
 
 from example_project.demo import Visitor
 from example_project.people import PASSWORD, SUPERUSER
-from tests.example_project.containers.replicas import PATIENCE, Replica, Stage
+from tests.example_project.containers.replicas import PATIENCE, Replica, ReplicaStage
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.trial
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Iterator[Stage]:
-    with Stage(tmp_path) as stage:
+def stage(tmp_path: Path) -> Iterator[ReplicaStage]:
+    with ReplicaStage(tmp_path) as stage:
         stage.migrate()
         yield stage
 
@@ -37,7 +37,7 @@ def admin_orders(replica: Replica) -> str:
     return visitor.load("admin/example_project/order/")
 
 
-def test_replicas_behind_one_name_are_one_cluster(stage: Stage) -> None:
+def test_replicas_behind_one_name_are_one_cluster(stage: ReplicaStage) -> None:
     replicas = stage.start("127.0.0.2", "127.0.0.3", "127.0.0.4")
     founded = stage.status()
     assert len(founded["voters"]) == 3

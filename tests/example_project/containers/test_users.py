@@ -7,12 +7,15 @@ import pytest
 from django.contrib.auth.hashers import PBKDF2PasswordHasher
 
 from tests.example_project.containers.recipe import compose
-from tests.example_project.containers.replicas import Stage
+from tests.example_project.containers.replicas import ReplicaStage
 
 
 @pytest.mark.trial
 def test_users_of_the_readme_are_created_once(tmp_path):
-    with Stage(tmp_path) as stage, closing(sqlite3.connect(tmp_path / "demo.sqlite3", isolation_level=None)) as db:
+    with (
+        ReplicaStage(tmp_path) as stage,
+        closing(sqlite3.connect(tmp_path / "demo.sqlite3", isolation_level=None)) as db,
+    ):
         stage.migrate()
         db.execute("UPDATE auth_user SET password = 'changed' WHERE username = 'admin'")
         stage.migrate()

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.backends.identity.site import command, evict
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.support.servers import RedisServer
 
 pytestmark = pytest.mark.trial
@@ -28,7 +28,7 @@ def server():
 
 @pytest.fixture
 def site(tmp_path, server):
-    site = Site(tmp_path, server.url)
+    site = ModelSite(tmp_path, server.url)
     site.models("class Article(models.Model):\n    views = DRefCounterField()")
     site.run('manage("makemigrations shop")')
     site.migration("shop.0002", "shop.0001_initial", 'RenameRefField("Article", "hits", "views")')

@@ -9,7 +9,7 @@ from dref_django.backends import get_backend
 from dref_django.core.commands import Read, Write
 from dref_django.fields.names import Pattern
 from tests.fields.shop.models import Article, Topic
-from tests.fields.site import Site, sqlite
+from tests.fields.site import ModelSite, sqlite
 from tests.management.conftest import dref
 
 MODELS = """
@@ -53,7 +53,7 @@ PRUNE = """
 
 @pytest.fixture
 def site(tmp_path, redis_server):
-    made = Site(tmp_path, redis_server.url)
+    made = ModelSite(tmp_path, redis_server.url)
     made.settings["DATABASES"]["archive"] = made.database("archive.db")
     made.models(MODELS)
     return made

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.support.on_mysql import is_on_mysql
 
 PROGRAM = """
@@ -25,7 +25,7 @@ assert not thread.is_alive()
 
 @pytest.mark.trial
 def test_ordinary_exit_warns_of_nothing(tmp_path, redis_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     site.models("class Item(models.Model):\n    sold = DRefCounterField(mirror=True)")
     options = {} if is_on_mysql() else {"transaction_mode": "IMMEDIATE"}
     assert site.run(PROGRAM, DATABASES={"default": site.database("db", OPTIONS=options)}) == ""

@@ -14,7 +14,7 @@ from dref_django.backends import settings as conf
 from dref_django.fields.mirror import flusher, report, staleness, standby
 from dref_django.fields.mirror.flusher import Flusher, mirrored_tables
 from tests.fields.shop.models import Article
-from tests.fields.site import Site
+from tests.fields.site import ModelSite
 from tests.management.conftest import dref
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -175,7 +175,7 @@ def test_error_without_a_mirror_names_a_column_and_the_limits_of_a_mirror(name, 
 
 @pytest.mark.trial
 def test_migrate_says_how_to_fill_a_column_that_it_adds_to_an_existing_table(tmp_path, redis_server):
-    site = Site(tmp_path, redis_server.url)
+    site = ModelSite(tmp_path, redis_server.url)
     model = "class Article(models.Model):\n    hot = DRefFlagField(mirror=True)\n    score = DRefCounterField({})"
     site.models(model.format(""))
     site.run('manage("makemigrations shop")\nassert "dref mirror" not in manage("migrate")')

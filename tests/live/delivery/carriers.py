@@ -9,7 +9,7 @@ from dref_django.live.settings import Limits
 from tests.live.client import TIMEOUT, OnlyTest
 
 
-class Carrier:
+class GatedCarrier:
     """Carries one connection. What it sends piles up in `sent`; a closed gate stalls it as a full socket would."""
 
     def __init__(self, *, answers_pings: bool = True, **limits: Any) -> None:

@@ -14,7 +14,7 @@ from dref_django.live.delivery.fanout import Fanout, fanout_of
 from dref_django.streams.hub import Hub
 from dref_django.testing import isolate
 from tests.live.client import Client, Closed
-from tests.live.delivery.carriers import Carrier
+from tests.live.delivery.carriers import GatedCarrier
 from tests.live.delivery.waiting import eventually
 from tests.support.patience import PATIENCE
 
@@ -136,7 +136,7 @@ async def test_clients_on_several_loops_hear_the_same(hub: Hub) -> None:
     heard: list[list[int]] = []
 
     async def listen() -> None:
-        async with Carrier() as carrier:
+        async with GatedCarrier() as carrier:
             await carrier.say("watch", names=["test.loops"])
             await carrier.until("test.loops", 3)
             heard.append(carrier.values("test.loops"))
@@ -159,11 +159,11 @@ async def test_loop_that_closed_under_its_sockets_is_forgotten(hub: Hub) -> None
     loop = asyncio.new_event_loop()
 
     async def abandon() -> None:
-        carrier = Carrier()
+        carrier = GatedCarrier()
         await carrier.say("watch", names=["test.loops"])
         kept.append(carrier)
 
-    kept: list[Carrier] = []
+    kept: list[GatedCarrier] = []
     await asyncio.to_thread(loop.run_until_complete, abandon())
     loop.close()
     async with Client() as client:

@@ -8,7 +8,7 @@ import pytest
 
 from dref_django import Counter, DRef
 from tests.live.client import TIMEOUT
-from tests.live.delivery.carriers import Carrier
+from tests.live.delivery.carriers import GatedCarrier
 
 pytestmark = pytest.mark.asyncio
 
@@ -17,15 +17,15 @@ FIRST, SECOND = Counter("test.slow.a"), Counter("test.slow.b")
 
 
 @pytest.fixture
-async def prompt() -> AsyncIterator[Carrier]:
+async def prompt() -> AsyncIterator[GatedCarrier]:
     """Somebody who keeps up, watching two counters."""
-    async with Carrier() as carrier:
+    async with GatedCarrier() as carrier:
         await carrier.say("watch", names=["test.slow.a", "test.slow.b"])
         yield carrier
 
 
-async def test_stalled_client_has_one_item_a_name_and_ends_on_the_last_value(prompt: Carrier) -> None:
-    async with Carrier() as slow:
+async def test_stalled_client_has_one_item_a_name_and_ends_on_the_last_value(prompt: GatedCarrier) -> None:
+    async with GatedCarrier() as slow:
         await slow.say("watch", names=["test.slow.a", "test.slow.b"])
         await slow.until("test.slow.a", 0)
         await slow.until("test.slow.b", 0)
@@ -47,7 +47,7 @@ async def test_stalled_client_has_one_item_a_name_and_ends_on_the_last_value(pro
 async def test_client_that_acknowledges_nothing_is_sent_no_more_than_the_window() -> None:
     large = DRef[str]("test.large")
     end = Counter("test.end")
-    async with Carrier(answers_pings=False, window=10_000) as silent, Carrier(window=10_000) as prompt:
+    async with GatedCarrier(answers_pings=False, window=10_000) as silent, GatedCarrier(window=10_000) as prompt:
         for carrier in (silent, prompt):
             await carrier.say("watch", names=["test.large"])
         for number in range(100):
@@ -63,7 +63,7 @@ async def test_client_that_acknowledges_nothing_is_sent_no_more_than_the_window(
 
 
 async def test_client_that_answers_no_pings_is_dropped() -> None:
-    async with Carrier(answers_pings=False, heartbeat=0.05) as dead:
+    async with GatedCarrier(answers_pings=False, heartbeat=0.05) as dead:
         async with asyncio.timeout(TIMEOUT):
             assert await dead.closed == 4408
         assert dead.sent[-1]["code"] == "unresponsive"
@@ -71,17 +71,17 @@ async def test_client_that_answers_no_pings_is_dropped() -> None:
 
 async def test_client_whose_socket_is_stuck_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dref_django.live.page.connection.CLOSE_TIMEOUT", 0.05)
-    async with Carrier(heartbeat=0.05) as stuck:
+    async with GatedCarrier(heartbeat=0.05) as stuck:
         stuck.gate.clear()
         async with asyncio.timeout(TIMEOUT):
             assert await stuck.closed == 4408
 
 
 async def test_client_that_answers_pings_stays(monkeypatch: pytest.MonkeyPatch) -> None:
-    alive = Carrier(heartbeat=0.05)
+    alive = GatedCarrier(heartbeat=0.05)
     clock = SimpleNamespace(monotonic=lambda: 0.05 * len(alive.sent))  # one heartbeat per ping, however late it is
     monkeypatch.setattr("dref_django.live.delivery.outbox.time", clock)
-    async with alive, Carrier(answers_pings=False, heartbeat=0.2) as dead:
+    async with alive, GatedCarrier(answers_pings=False, heartbeat=0.2) as dead:
         async with asyncio.timeout(TIMEOUT):
             await dead.closed  # in this time the other one has been pinged many times
         assert not alive.closed.done()
@@ -90,7 +90,7 @@ async def test_client_that_answers_pings_stays(monkeypatch: pytest.MonkeyPatch) 
 
 async def test_client_that_asks_and_takes_no_answers_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dref_django.live.page.connection.CLOSE_TIMEOUT", 0.05)
-    async with Carrier(rate=1e6, burst=1000) as greedy:
+    async with GatedCarrier(rate=1e6, burst=1000) as greedy:
         greedy.gate.clear()
         for _ in range(300):
             await greedy.say("unwatch", names=["test.a"])

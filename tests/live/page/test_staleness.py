@@ -11,7 +11,7 @@ from dref_django.live.delivery import fanout
 from dref_django.live.delivery.outbox import REPLIES
 from dref_django.live.policy import Policy
 from tests.live.client import Client, Person
-from tests.live.delivery.carriers import Carrier
+from tests.live.delivery.carriers import GatedCarrier
 from tests.live.delivery.waiting import eventually
 from tests.support.patience import FOR_EVER
 
@@ -98,7 +98,7 @@ class Gone(Person):
 
 async def test_page_with_hundreds_of_flags_gets_them_all(hub):
     names = [f"dref.flag:test.{number}" for number in range(2 * REPLIES)]
-    async with Carrier() as page:
+    async with GatedCarrier() as page:
         page.gate.clear()
         await page.say("watch", names=names)
         await eventually(lambda: all(hub.copy_of(name.removeprefix("dref.flag:")) for name in names), "the flags")

@@ -22,7 +22,7 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
 django.setup()
 
 from tests.locks.soak.journal import JOURNAL, Record  # noqa: E402
-from tests.locks.soak.sites import SITES, Site  # noqa: E402
+from tests.locks.soak.sites import SITES, SoakSite  # noqa: E402
 from tests.support.children import Child  # noqa: E402
 
 WORKERS = 6
@@ -35,7 +35,7 @@ PROGRAM = "from tests.locks.soak.worker import main\nmain()"
 class Soak:
     """The workers on one backend, and what they have written down."""
 
-    def __init__(self, site: Site, directory: Path, seed: int) -> None:
+    def __init__(self, site: SoakSite, directory: Path, seed: int) -> None:
         self.seen: Tally[str] = Tally()
         self._site = site
         self._chance = random.Random(seed)

@@ -32,7 +32,7 @@ PATIENCE: Final = 60.0
 Fault: TypeAlias = Callable[[Random], object]
 
 
-class Site:
+class SoakSite:
     """On memory each worker is a world of its own, which a kill would end."""
 
     kind: ClassVar[str] = "memory"
@@ -56,7 +56,7 @@ class Site:
         )
 
 
-class RaftSite(Site):
+class RaftSite(SoakSite):
     """Two workers on each of three machines; one of them is its node, so to kill or freeze workers is all it takes."""
 
     kind = "raft"
@@ -98,7 +98,7 @@ class WallClock:
         new.rename(self._file)
 
 
-class ServerSite(Site):
+class ServerSite(SoakSite):
     """A server behind a name, with a replica that has every acknowledged change and may get the name."""
 
     is_shared = True
@@ -231,4 +231,4 @@ class PostgresSite(ServerSite):
         return StandBy(self.primary).start()
 
 
-SITES: Final = {site.kind: site for site in (Site, RedisSite, PostgresSite, RaftSite)}
+SITES: Final = {site.kind: site for site in (SoakSite, RedisSite, PostgresSite, RaftSite)}

@@ -1,4 +1,4 @@
-"""A sample value with fields of every supported type."""
+"""Pairs of a supported type and a sample value."""
 
 from __future__ import annotations
 

@@ -1,23 +1,25 @@
 """Under django-tenants, each use gets its own tenant's value or a clear error, and leaves other tenants alone."""
 
 import json
+import re
 
 from tests.ecosystem.tenant_site import tenant_site
+from tests.support.anchors import anchors_in
 from tests.support.examples import ROOT
 
 SHARED = {
-    "kept ref": "keep a ref",
-    "row in another tenant": "while another tenant is active",
-    "at() of both lists in a thread": "also in `SHARED_APPS`",
+    "kept ref": "kept-ref",
+    "row in another tenant": "row-in-another-tenant",
+    "at() of both lists in a thread": "app-in-both-lists",
     "lock(row)": "`lock(row)`",
     "async lock(row)": "`lock(row)`",
     "once()": "`once()`",
-    "limit": "rate limit",
-    "rollout": "rollout",
+    "limit": "shared-limit",
+    "rollout": "shared-rollout",
     "presence": "`Presence`",
     "track()": "`track()`",
 }
-"""The exceptions to the rule, each with the words by which the manual names it."""
+"""The exceptions to the rule, each with its anchor or its name in backticks in the manual."""
 ERRORS = {
     "at() in a thread",
     "at() in a consumer",
@@ -47,5 +49,6 @@ def test_each_use_gets_its_own_tenants_value_or_an_error(tmp_path, redis_server,
 
 
 def test_manual_names_each_use_that_stays_shared():
-    text = " ".join((ROOT / "docs/guide/tenants.md").read_text().split())
-    assert [use for use, words in SHARED.items() if words not in text] == []
+    text = (ROOT / "docs/guide/tenants.md").read_text()
+    marks = anchors_in(text) | set(re.findall(r"`[^`\n]+`", text))
+    assert [use for use, mark in SHARED.items() if mark not in marks] == []

@@ -14,20 +14,21 @@ from urllib.request import urlopen
 import pytest
 
 from example_project.servers.base import Server
+from tests.support.anchors import anchors_in
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT, wait_until
 from tests.support.servers import RedisServer
 
 DIFFERENCES = {
-    "default": "A deploy that changes a ref's `default` may not reach pages that are already open.",
-    "block of rollout": "A block is not refreshed when a flag's rollout, the members of a room or a series change.",
-    "untyped": "A value of another kind may look wrong until the page is reloaded.",
-    "ref field of a deleted row": "After its row is deleted, a ref field shows its default.",
-    "room": "The server renders a room's values as a dash, until the page has connected.",
-    "late attribute": "An open page may then miss a value that the attribute gets later, until the page reconnects.",
-    "flag of enum": "A member of a plain `Enum` counts as off if its value is 0 or an empty string",
+    "default": "changed-default",
+    "block of rollout": "changes-that-blocks-miss",
+    "untyped": "value-of-another-kind",
+    "ref field of a deleted row": "field-of-a-deleted-row",
+    "room": "room-before-connecting",
+    "late attribute": "late-attribute",
+    "flag of enum": "enum-as-a-flag",
 }
-"""The cases that may break the rule, each with the manual's sentence about it."""
+"""The cases that may break the rule, each with the anchor of the manual's sentence about it."""
 
 SCRIPT = Path(__file__).with_name("compare.js").read_text()
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
@@ -185,5 +186,5 @@ def test_value_that_is_too_large_for_daphne(site, page):
 
 
 def test_manual_describes_each_difference():
-    manual = " ".join(word for path in (ROOT / "docs").rglob("*.md") for word in path.read_text().split())
-    assert [name for name, sentence in DIFFERENCES.items() if sentence not in manual] == []
+    anchors = anchors_in("\n".join(path.read_text() for path in (ROOT / "docs").rglob("*.md")))
+    assert [name for name, anchor in DIFFERENCES.items() if anchor not in anchors] == []

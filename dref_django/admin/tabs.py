@@ -8,7 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.translation import gettext_lazy as _
 
 from dref_django import backends
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.core.commands import Scan
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError

@@ -11,7 +11,7 @@ from dref_django.core.commands import check_name
 from dref_django.exceptions import InvalidName
 
 from .base import DEFAULT_ALIAS
-from .recipes import Flow, adrive, drive
+from .flows import Flow, adrive, drive
 
 N = TypeVar("N", bound="Named")
 R = TypeVar("R")

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dref_django.backends import Backend
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.core.commands import ScanLeases
 
 WAIT: Final = 60.0

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import Flow, adrive, drive, refuse_running_loop
+from dref_django.backends.flows import Flow, adrive, drive, refuse_running_loop
 from dref_django.core.clock import Duration
 from dref_django.core.deprecation import warn_deprecated
 from dref_django.refs.counter import BufferedCounter

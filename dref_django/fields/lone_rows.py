@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dref_django.backends.recipes import Flow
+from dref_django.backends.flows import Flow
 from dref_django.core.clock import clock
 from dref_django.core.commands import Read
 from dref_django.exceptions import Unavailable
@@ -12,7 +12,7 @@ from dref_django.locks.handle import last_grant
 from dref_django.streams.cache_entry import NearValue, Released
 from dref_django.streams.hub import Hub
 
-from .peers import send_briefly
+from .batched_reads import send_briefly
 
 MAX_AGE: Final = 0.01
 """Seconds for which a value that was just read is shown without another read. A watched copy can lag as much."""

@@ -3,8 +3,8 @@
 A page, `str()` and `format()` ask these sources in turn, and the methods below have the same order:
 
 1. The instance: a value that was assigned, saved or prefetched (`row_state.py`).
-2. The list: what the rows of one query read together (`peers.py`).
-3. The result of the row's own increment, if a query has loaded the row alone (`own_sums.py`).
+2. The list: what the rows of one query read together (`batched_reads.py`).
+3. The result of the row's own increment, if a query has loaded the row alone (`increment_results.py`).
 4. A read, if this process has stopped watching the value (`lone_rows.py`).
 5. The near cache, which watches the value from then on.
 6. During an outage: the last value that this process has seen, the mirrored column, or the default.
@@ -18,7 +18,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from dref_django.backends.recipes import Flow, is_in_loop
+from dref_django.backends.flows import Flow, is_in_loop
 from dref_django.core.clock import Duration
 from dref_django.core.commands import Data
 from dref_django.core.hooks.call_chain import blocks
@@ -27,9 +27,9 @@ from dref_django.locks.handle import last_grant, unreleased
 from dref_django.refs.base import UNSET, Unset
 from dref_django.streams.cache_entry import Released
 
-from . import lone_rows, peers, row_state
+from . import batched_reads, lone_rows, row_state
+from .increment_results import sums_of
 from .mirror.in_outage import is_column_newer
-from .own_sums import sums_of
 from .row_base import BaseRowRef
 from .row_state import FieldState, Loaded
 
@@ -80,13 +80,13 @@ class ReadableRowRef(BaseRowRef[T]):
             return self._field.decode(state.data)
         return cast("T", state.value)
 
-    def _shared(self) -> peers.SharedValues | None:
+    def _shared(self) -> batched_reads.SharedValues | None:
         """Returns the cache of this field's values that the rows of a query share, or None if this row can't use it."""
         if self._row is None or self._pk is None or self._row._state.adding or self._waiting() is not None:
             return None
-        return peers.shared_values(self._row, self._field)
+        return batched_reads.shared_values(self._row, self._field)
 
-    def _value_of_list(self, shared: peers.SharedValues) -> T:
+    def _value_of_list(self, shared: batched_reads.SharedValues) -> T:
         cached = shared.use(self._key())
         if cached is not None:
             return self._field.decode(cached.data)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, TypeVar
 
-from dref_django.backends.recipes import Flow
+from dref_django.backends.flows import Flow
 from dref_django.core.clock import Duration, clock
 from dref_django.exceptions import DRefError
 from dref_django.streams.watchers import PollResult, Watcher

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeVar
 
-from dref_django.backends.recipes import drive
+from dref_django.backends.flows import drive
 
 from . import reading
 from .binding import Binding

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Generic, TypeVar
 
-from dref_django.backends.recipes import Flow
+from dref_django.backends.flows import Flow
 from dref_django.core.commands import Data, Read, Reply, in_batches
 
 from .binding import Binding

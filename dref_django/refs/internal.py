@@ -14,7 +14,7 @@ from .counter import BufferedCounter, Counter
 if TYPE_CHECKING:
     from django.utils.functional import Promise
 
-    from dref_django.backends.recipes import Flow
+    from dref_django.backends.flows import Flow
     from dref_django.core.codecs import Schema
     from dref_django.core.commands import Data
     from dref_django.streams.hub import Hub

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import server_time
+from dref_django.backends.flows import server_time
 
 from .timetable import EPOCH
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.core.commands import Read, Scan
 
 from .head import Head, head_name

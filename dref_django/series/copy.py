@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dref_django.backends.recipes import Flow
+from dref_django.backends.flows import Flow
 from dref_django.core.commands import Read, Row, Status
 from dref_django.core.names import GROUP_SEPARATOR
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dref_django import backends
-from dref_django.backends.recipes import Flow, drive
+from dref_django.backends.flows import Flow, drive
 
 from .reading import Query, Reading
 from .series import Series

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dref_django.backends.recipes import Flow, Pause
+from dref_django.backends.flows import Flow, Pause
 from dref_django.core.commands import Read, Reply, Status, Write
 from dref_django.core.concurrency.backoff import Backoff
 from dref_django.core.concurrency.waker import Waker

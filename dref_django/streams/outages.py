@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from typing import TypeVar
 
-from dref_django.backends.recipes import Flow, Pause
+from dref_django.backends.flows import Flow, Pause
 from dref_django.core.clock import clock
 from dref_django.core.concurrency.backoff import RETRY
 from dref_django.core.concurrency.waker import Waker

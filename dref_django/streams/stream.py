@@ -10,7 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 from dref_django import backends
-from dref_django.backends.recipes import Flow
+from dref_django.backends.flows import Flow
 from dref_django.core.clock import Duration
 
 from .buffer import DEFAULT_BUFFER

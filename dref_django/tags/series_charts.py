@@ -19,7 +19,7 @@ from django.utils.safestring import SafeString
 
 from dref_django import backends
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import adrive, is_in_loop
+from dref_django.backends.flows import adrive, is_in_loop
 from dref_django.core import event_loop
 from dref_django.core.commands import check_name
 from dref_django.exceptions import DRefError, Unavailable

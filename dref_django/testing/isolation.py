@@ -16,7 +16,7 @@ from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, overload
 from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.core.clock import SYSTEM, Clock
 from dref_django.core.commands import Break, Delete, Scan, ScanLeases
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import dref_django
 from dref_django import Counter
-from dref_django.backends.recipes import drive
+from dref_django.backends.flows import drive
 from dref_django.core.reserved import GROUPS
 from dref_django.refs import refresh_writes
 from tests.management.conftest import dref

@@ -10,8 +10,8 @@ from django.template import Context, Template
 
 from dref_django import Counter, CounterOverflow, DRef, Unavailable, WrongKind, transaction
 from dref_django.backends import Params
+from dref_django.backends.flows import drive
 from dref_django.backends.memory import MemoryBackend
-from dref_django.backends.recipes import drive
 from dref_django.backends.retry import NotSent
 from dref_django.compat.stripes import add_up, stripes_of
 from dref_django.core.commands import INT_MAX, Add

@@ -13,7 +13,7 @@ from django.forms import modelform_factory
 from dref_django import CounterOverflow, lock, transaction
 from dref_django.backends import get_backend
 from dref_django.core.commands import INT_MAX, Add
-from dref_django.fields import peers
+from dref_django.fields import batched_reads
 from dref_django.locks.handle import unreleased
 from dref_django.streams import recent
 from dref_django.streams.hub import get_hub
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.django_db(databases=["default", "pg"], transaction=True
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(peers, "LONGEST_BLOCK", PATIENCE)
+    monkeypatch.setattr(batched_reads, "LONGEST_BLOCK", PATIENCE)
     monkeypatch.setattr("dref_django.refs.base.LONGEST_BLOCK", PATIENCE)
 
 
@@ -82,7 +82,7 @@ def test_counting_page_makes_one_request_and_starts_no_subscription(articles, ba
 
     pk = articles.create().pk
     requests = []
-    monkeypatch.setattr(peers, "MAX_AGE", FOR_EVER)
+    monkeypatch.setattr(batched_reads, "MAX_AGE", FOR_EVER)
     monkeypatch.setattr(backend, "observers", (requests.append,))
     for count in (1, 2, 3):
         row = articles.get(pk=pk)
@@ -234,7 +234,7 @@ def test_first_row_of_an_iterator_reads_with_the_others(row):
 
 
 def test_outage_shows_the_last_sum_and_mere_counting_displaces_nothing(request, monkeypatch):
-    monkeypatch.setattr(peers, "MAX_AGE", FOR_EVER)
+    monkeypatch.setattr(batched_reads, "MAX_AGE", FOR_EVER)
     monkeypatch.setattr(recent, "GENERATION_SIZE", 2 * recent.ENTRY_SIZE)
     with RedisServer() as server, installed(make("redis", request, options={"URL": server.url})):
         shown, *others = [lone_row() for _ in range(6)]

@@ -16,7 +16,7 @@ from django.test.utils import isolate_apps
 from dref_django import Counter, Flag, InvalidValue, Unavailable, join_transaction, lock, transaction
 from dref_django.backends import get_backend
 from dref_django.core.commands import Write
-from dref_django.fields import DRefCounterField, peers
+from dref_django.fields import DRefCounterField, batched_reads
 from dref_django.streams import recent
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock, isolate
@@ -33,8 +33,8 @@ PAGE = Template("{% for row in rows %}{{ row.views }}/{{ row.stock }} {% endfor 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(peers, "MAX_AGE", FOR_EVER)
-    monkeypatch.setattr(peers, "LONGEST_BLOCK", PATIENCE)
+    monkeypatch.setattr(batched_reads, "MAX_AGE", FOR_EVER)
+    monkeypatch.setattr(batched_reads, "LONGEST_BLOCK", PATIENCE)
 
 
 @pytest.fixture
@@ -139,14 +139,14 @@ class TestTogether:
         assert sum(sizes) < 30
 
     def test_long_query_reads_group_by_group(self, store, monkeypatch):
-        monkeypatch.setattr(peers, "MAX_ROWS", 4)
+        monkeypatch.setattr(batched_reads, "MAX_ROWS", 4)
         rows = list(made(9))
         with sent(store) as batches:
             assert shown(rows) == [f"{number}/10" for number in range(9)]
         assert ([len(batch) for batch in batches], len(get_hub(store).entries)) == ([4, 4, 4, 4, 1, 1], 0)
 
     def test_iterator_keeps_neither_rows_nor_values(self, store, monkeypatch):
-        monkeypatch.setattr(peers, "MAX_ROWS", 4)
+        monkeypatch.setattr(batched_reads, "MAX_ROWS", 4)
         rows, groups, seen = made(20), weakref.WeakSet(), []
         with sent(store) as batches:
             for row in rows.iterator():
@@ -350,7 +350,7 @@ def test_last_known_values_are_bounded_and_expire(monkeypatch):
 
 @pytest.mark.trial
 def test_in_an_outage_lists_show_what_is_known_and_leave_the_flags_alone(request, monkeypatch):
-    monkeypatch.setattr(peers, "LONGEST_BLOCK", 1)
+    monkeypatch.setattr(batched_reads, "LONGEST_BLOCK", 1)
     with RedisServer() as server, installed(make("redis", request, options={"URL": server.url}, timeout=2)) as backend:
         is_open, rows = Flag("is_open"), made(5)
         is_open.set(True)

@@ -10,8 +10,8 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections, transaction
 
 from dref_django import LockLost, LockTimeout, ReadWriteLock, Semaphore, lock
-from dref_django.locks.endless import EndlessWait
 from dref_django.locks.inspection import locks
+from dref_django.locks.unbounded_waits import EndlessWait
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 

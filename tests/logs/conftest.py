@@ -1,7 +1,7 @@
 import pytest
 
 from dref_django import backends
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.core.commands import Scan
 from dref_django.logs.pages import entry_name
 from dref_django.testing import ManualClock, isolate

@@ -89,12 +89,12 @@ def process_id():  # the library calls it under its global lock
 
 values.ValueClass = values.MultiProcessValue(process_id)
 django.setup()
-from dref_django.core.process import lifecycle, sqlite_forks
+from dref_django.core.process import lifecycle, fork_delays
 from dref_django.monitoring import metrics, workers
 from prometheus_client import CollectorRegistry
 
 warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
-workers.INTERVAL, sqlite_forks.LONGEST_WAIT = 0.02, PATIENCE
+workers.INTERVAL, fork_delays.LONGEST_WAIT = 0.02, PATIENCE
 lifecycle.register(lifecycle.Stage.PROCESS, before_fork=forking.set)
 own = metrics.Metrics(CollectorRegistry())
 own.workers.start()

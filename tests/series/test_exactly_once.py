@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 from dref_django import OutcomeUnknown, Unavailable
-from dref_django.backends.recipes import drive
+from dref_django.backends.flows import drive
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Find, Write
 from dref_django.series import writing

@@ -99,7 +99,7 @@ def test_failed_join_counts_no_member(exit_code, shortage):
 def test_lease_that_nothing_could_renew_is_released(exit_code, made):
     program = f"""
         from dref_django.backends import get_backend
-        from dref_django.backends.recipes import drive
+        from dref_django.backends.flows import drive
         from dref_django.locks.inspection import held_leases
         with no_threads(), contextlib.suppress(RuntimeError), {made}:
             raise SystemExit("the lease needed no thread")
@@ -111,7 +111,7 @@ def test_lease_that_nothing_could_renew_is_released(exit_code, made):
 def test_process_that_cannot_renew_leases_gets_no_share_of_the_partitions(exit_code):
     program = """
         from dref_django.backends import get_backend
-        from dref_django.backends.recipes import drive
+        from dref_django.backends.flows import drive
         from dref_django.locks.inspection import held_leases
         start = threading.Thread.start
 

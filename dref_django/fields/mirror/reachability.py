@@ -10,7 +10,7 @@ from django.db import connections
 
 from dref_django.core.concurrency.threads import start_thread
 from dref_django.core.concurrency.waker import Waker
-from dref_django.core.process.sqlite_forks import delaying_forks
+from dref_django.core.process.fork_delays import delaying_forks
 
 logger = logging.getLogger("dref_django")
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import is_in_loop
+from dref_django.backends.flows import is_in_loop
 from dref_django.core.commands import Inspect
 
 from .columns import Columns

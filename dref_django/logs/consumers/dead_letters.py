@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from dref_django.backends.flows import drive
 from dref_django.backends.named import LONGEST_NAME
-from dref_django.backends.recipes import drive
 from dref_django.logs import reading, writing
 from dref_django.logs.binding import Binding
 from dref_django.logs.bounds import Bounds

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from dref_django import backends
-from dref_django.backends.recipes import drive
+from dref_django.backends.flows import drive
 from dref_django.core.commands import check_name
 from dref_django.limits import catalog
 from dref_django.limits.limit import Limit, resetting

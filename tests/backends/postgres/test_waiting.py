@@ -12,8 +12,8 @@ import psycopg
 import pytest
 
 from dref_django import LockLost, backends, lock
+from dref_django.backends.flows import drive
 from dref_django.backends.postgres import PostgresBackend, statements
-from dref_django.backends.recipes import drive
 from dref_django.core.commands import Acquire, Inspect, Release, Status, Wake
 from dref_django.locks import lease as leasing
 from dref_django.locks.lease import Grant, acquire_lease

@@ -4,8 +4,8 @@ import pytest
 from redis.crc import key_slot
 
 from dref_django import BufferedCounter, backends
+from dref_django.backends.flows import pages
 from dref_django.backends.identity import store_id
-from dref_django.backends.recipes import pages
 from dref_django.core.commands import Acquire, Add, Read, Scan, Status, Write
 from dref_django.exceptions import DRefError
 from dref_django.fields.lifecycle import writes

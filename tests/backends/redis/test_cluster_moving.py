@@ -5,8 +5,8 @@ from redis.crc import key_slot
 
 from dref_django import Counter, LockTimeout, Presence, ReadWriteLock, Unavailable
 from dref_django.backends.base import Params
+from dref_django.backends.flows import pages
 from dref_django.backends.memory import MemoryBackend
-from dref_django.backends.recipes import pages
 from dref_django.backends.redis import listing
 from dref_django.backends.redis.pools import ThreadPool
 from dref_django.backups.copy import Copier

@@ -13,7 +13,7 @@ from redis.crc import key_slot
 
 from dref_django import Presence
 from dref_django.backends.base import Params
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.backends.redis import RedisBackend, listing
 from dref_django.core.commands import Acquire, Delete, Scan, ScanLeases, Write
 from dref_django.locks.presence_publisher import publisher_of

@@ -7,7 +7,7 @@ from tests.support.forked import run
 PRELUDE = """
 import asyncio, os, sqlite3, threading
 from dref_django.backends.raft.disk.disk_thread import Disk
-from dref_django.core.process import lifecycle, sqlite_forks
+from dref_django.core.process import lifecycle, fork_delays
 
 inside = threading.Event()
 forking = threading.Event()
@@ -38,7 +38,7 @@ def succeeds(program):
 
 def test_child_can_write_to_a_database_that_a_thread_was_writing(tmp_path):
     succeeds(f"""
-sqlite_forks.LONGEST_WAIT = 60
+fork_delays.LONGEST_WAIT = 60
 
 def write(meanwhile=lambda: None):
     database = sqlite3.connect({str(tmp_path / "db")!r}, timeout=0, isolation_level=None)
@@ -58,7 +58,7 @@ fork(write)
 
 def test_fork_goes_ahead_while_a_disk_hangs():
     succeeds("""
-sqlite_forks.LONGEST_WAIT = 0.05
+fork_delays.LONGEST_WAIT = 0.05
 forked = threading.Event()
 start_on_disk(lambda: (inside.set(), forked.wait()))
 fork()
@@ -75,17 +75,17 @@ database = dict(ENGINE="django.db.backends.sqlite3", NAME={str(tmp_path / "db")!
 settings.configure(DATABASES=dict(default=database))
 django.setup()
 from django.db import connection, transaction
-sqlite_forks.LONGEST_WAIT = 3600
-acquire, waits = sqlite_forks._acquire, []
+fork_delays.LONGEST_WAIT = 3600
+acquire, waits = fork_delays._acquire, []
 
 def acquire_briefly(delays, seconds):
     waits.append(seconds)
     acquire(delays, min(seconds, 0.05))
 
-sqlite_forks._acquire = acquire_briefly
+fork_delays._acquire = acquire_briefly
 
 def write():
-    with sqlite_forks.delaying_forks(connection):
+    with fork_delays.delaying_forks(connection):
         inside.set()
         connection.cursor().execute("INSERT INTO sales VALUES (2)")
 
@@ -102,14 +102,14 @@ assert waits[0] == 0.05, waits  # a short query of that thread still ends before
 
 def test_disk_goes_on_after_an_exception_has_skipped_the_end_of_a_fork():
     succeeds("""
-sqlite_forks.LONGEST_WAIT = 0.05
-sqlite_forks._pause()
+fork_delays.LONGEST_WAIT = 0.05
+fork_delays._pause()
 """)
 
 
 def test_hooks_that_wait_for_the_disk_run_before_it_is_paused():
     succeeds("""
-sqlite_forks.LONGEST_WAIT = 3600
+fork_delays.LONGEST_WAIT = 3600
 lifecycle.register(lifecycle.Stage.STREAMS, before_fork=lambda: on_disk(lambda: None))
 fork()
 """)
@@ -117,15 +117,15 @@ fork()
 
 def test_disk_goes_on_while_a_fork_waits_for_another_thread():
     succeeds("""
-sqlite_forks.LONGEST_WAIT = 3600
-others = [sqlite_forks.ForkDelay() for _ in range(20)]
+fork_delays.LONGEST_WAIT = 3600
+others = [fork_delays.ForkDelay() for _ in range(20)]
 
 def use_sqlite():
     for other in others:
         other.__enter__()
     inside.set()
     forking.wait()
-    for other in sqlite_forks._living():  # in the order in which the fork waits for them
+    for other in fork_delays._living():  # in the order in which the fork waits for them
         if other in others:
             for _ in range(5):
                 on_disk(lambda: None)

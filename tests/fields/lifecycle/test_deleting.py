@@ -5,7 +5,7 @@ from django.db import transaction
 from redis import Redis
 
 from dref_django import Unavailable
-from dref_django.backends.recipes import pages
+from dref_django.backends.flows import pages
 from dref_django.core.commands import Delete, Scan
 from dref_django.fields.lifecycle import writes
 from dref_django.fields.mirror import markers

@@ -13,7 +13,7 @@ settings.DATABASES["default"].update(NAME={database!r})
 django.setup()
 from django.db import connection, models
 from django.db.backends.signals import connection_created
-from dref_django.core.process import lifecycle, sqlite_forks
+from dref_django.core.process import lifecycle, fork_delays
 from dref_django.fields import DRefCounterField
 from dref_django.fields.mirror.flusher import Flusher
 
@@ -26,7 +26,7 @@ class Product(models.Model):
 writing = threading.Event()
 forking = threading.Event()
 lifecycle.register(lifecycle.Stage.LIVE, before_fork=forking.set)
-sqlite_forks.LONGEST_WAIT = 60
+fork_delays.LONGEST_WAIT = 60
 
 def until_the_fork():
     writing.set()

@@ -14,7 +14,7 @@ django.setup()
 from django.db import connection, models
 from django.db.backends.signals import connection_created
 from dref_django import Counter
-from dref_django.core.process import lifecycle, sqlite_forks
+from dref_django.core.process import lifecycle, fork_delays
 from dref_django.live.delivery.column_queries import Queries
 from dref_django.live.sources.columns import Table
 
@@ -28,7 +28,7 @@ class Product(models.Model):
 reading = threading.Event()
 forking = threading.Event()
 lifecycle.register(lifecycle.Stage.LIVE, before_fork=forking.set)
-sqlite_forks.LONGEST_WAIT = 60
+fork_delays.LONGEST_WAIT = 60
 
 def until_the_fork():
     reading.set()

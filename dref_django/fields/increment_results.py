@@ -15,7 +15,7 @@ from dref_django.streams.hub import Hub
 
 
 class Sum(NamedTuple):
-    """The result of an increment. `read`, `until` and `grant` mean the same as in `peers.Value`."""
+    """The result of an increment. `read`, `until` and `grant` mean the same as in `batched_reads.Value`."""
 
     hub: Hub
     name: str

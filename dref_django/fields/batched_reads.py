@@ -17,7 +17,7 @@ from django.db import connections, models
 
 from dref_django import backends
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import Await, Flow, drive, is_in_loop
+from dref_django.backends.flows import Await, Flow, drive, is_in_loop
 from dref_django.core import event_loop
 from dref_django.core.commands import Data, Read, Reply
 from dref_django.core.concurrency.drivers import run
@@ -29,13 +29,13 @@ from dref_django.refs import unit_of_work
 from dref_django.refs.base import LONGEST_BLOCK
 from dref_django.streams.hub import get_hub
 
-from . import schemas
+from . import tenants
 from .names import has_schemas
 from .row_state import CACHE, Key, key_of
 
 if TYPE_CHECKING:
     from .definitions import DRefField
-    from .own_sums import Sum
+    from .increment_results import Sum
 
 MAX_ROWS: Final = 250
 """The most rows in one group of peers. A longer query has several, so that `iterator()` keeps its memory flat."""
@@ -153,7 +153,7 @@ class SharedValues:
         names = {}
         namer = cache(self._field.pattern.namer)
         for key in unread + outdated:
-            origin = schemas.of_row(rows[key]) if self._field.pattern.has_schemas else None
+            origin = tenants.of_row(rows[key]) if self._field.pattern.has_schemas else None
             try:
                 names[key] = namer(self._field.database_of(rows[key]), origin)(key[0])
             except InvalidName:  # that row raises it when it is asked
@@ -235,7 +235,7 @@ def _wrap_from_db(model: Any) -> Callable[..., Any]:
         peers.rows.append(weakref.ref(row))
         row._state.ref_peers = peers
         if records_schema and db in connections.settings:  # packages also call this with None
-            schemas.record(row, db)
+            tenants.record(row, db)
         return row
 
     return from_db
@@ -252,7 +252,7 @@ def _wrap_refresh_from_db(model: Any) -> Callable[..., Any]:
             vars(self)[CACHE] = cached.copy()
         result = refresh(self, *args, **kwargs)
         if records_schema and self._state.db is not None and _is_whole_refresh(*args, **kwargs):
-            schemas.record(self, self._state.db)
+            tenants.record(self, self._state.db)
         # Forget the values whichever fields were named: that costs one read at most.
         if peers := getattr(self._state, "ref_peers", None):
             peers.sums.clear()

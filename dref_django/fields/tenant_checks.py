@@ -14,7 +14,7 @@ from dref_django import backends
 from dref_django.exceptions import DRefError
 from dref_django.refs.catalog import label
 
-from . import names, schemas
+from . import names, tenants
 from .databases.aliases import naming_alias
 from .definitions import DRefField
 from .lifecycle.orphans import has_refs
@@ -42,13 +42,13 @@ def _unread_prefix(field: DRefField[Any]) -> str | None:
     model = field.owner
     alias = naming_alias(model, field.database_of(None))
     connection = connections[alias]
-    if not hasattr(connection, "schema_name") or schemas.is_in_public(model):
+    if not hasattr(connection, "schema_name") or tenants.is_in_public(model):
         return None
     if backends.get_backend(field.ref_using).would_create_store():
         return None
-    if not schemas.differs_in_tenants(names.namespace, model, alias):
+    if not tenants.differs_in_tenants(names.namespace, model, alias):
         return None
-    with schemas.entered(schemas.public(), alias):
+    with tenants.entered(tenants.public(), alias):
         try:
             prefix = field.pattern.prefix(alias)
         except Exception:  # the function needs a tenant, so nothing can have been stored without one

@@ -20,7 +20,7 @@ from django.db import connections, models
 from django.db.models.options import Options
 
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import is_in_loop
+from dref_django.backends.flows import is_in_loop
 from dref_django.core.hooks import async_tenant
 from dref_django.exceptions import InvalidName
 
@@ -207,4 +207,4 @@ def _clear_caches(**_: object) -> None:
     _inherits_from_tenants.cache_clear()
 
 
-setting_changed.connect(_clear_caches, dispatch_uid="dref_django.fields.schemas")
+setting_changed.connect(_clear_caches, dispatch_uid="dref_django.fields.tenants")

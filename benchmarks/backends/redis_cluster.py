@@ -72,7 +72,7 @@ def busiest(backend: Any, cluster: Any, at_once: int) -> float:
 
 def increments(backend: Any, at_once: int) -> Any:
     """Adds 1 to each name, with the nodes in turn."""
-    from dref_django.backends.flows import new_idempotency_key
+    from dref_django.backends.idempotency import new_idempotency_key
     from dref_django.backends.redis.exchanges import Exchange
 
     calls: dict[Any, list[bytes]] = {}

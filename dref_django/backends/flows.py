@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import inspect
-import itertools
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
@@ -27,11 +26,10 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from django.core.exceptions import SynchronousOnlyOperation
 
-from dref_django.core.commands import OP_ID_SIZE, Acquire, Command, Release, Reply, Scan, ScanLeases
+from dref_django.core.commands import Acquire, Command, Release, Reply, Scan, ScanLeases
 from dref_django.core.concurrency.drivers import arun, run
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.waker import Waker
-from dref_django.core.process import lifecycle
 from dref_django.exceptions import Unavailable
 
 from .base import Backend, Params
@@ -200,26 +198,3 @@ def _late(backend: Executor, step: Await) -> Unavailable:
     params = backend.params
     limit = f"{step.seconds:g} s" if step.seconds else f"TIMEOUT ({params.timeout:g} s)"
     return Unavailable(f"{params.setting}: {step.what} took longer than {limit}.")
-
-
-# --- idempotency keys -----------------------------------------------------------------------------------------------
-
-
-def new_idempotency_key() -> bytes:
-    """Returns a key for a mutation. After a lost reply, the key proves that the change was applied (`retry.py`).
-
-    Keys need only differ from the few that an entry remembers. Each process counts up from a random 64-bit number.
-    """
-    if not lifecycle.same_process[0]:
-        lifecycle.current_pid()  # reseeds the counter in a child that has not run the fork hooks
-    return (next(_numbers) % 2**64).to_bytes(OP_ID_SIZE, "big")
-
-
-def _count_anew() -> None:
-    global _numbers
-    _numbers = itertools.count(secrets.randbits(64))
-
-
-_numbers: itertools.count[int]
-_count_anew()
-lifecycle.register(lifecycle.Stage.PROCESS, after_fork=_count_anew)

@@ -10,7 +10,8 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, Contents, all_rows
-from dref_django.backends.flows import new_idempotency_key, pages
+from dref_django.backends.flows import pages
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity import damage
 from dref_django.core.commands import ABSENT, Add, Data, Delete, Read, Row, Scan, Status, Write, in_batches
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped

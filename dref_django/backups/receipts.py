@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, MOVE, all_rows
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity import store_id
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved

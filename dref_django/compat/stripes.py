@@ -20,7 +20,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from dref_django.backends.base import Backend
-from dref_django.backends.flows import Flow, new_idempotency_key
+from dref_django.backends.flows import Flow
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import INT_MAX, INT_MIN, Add, Command, Delete, Read, Reply, Status, Write
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, is_reserved
 from dref_django.exceptions import Conflict, CounterOverflow, OutcomeUnknown, Unavailable, WrongKind

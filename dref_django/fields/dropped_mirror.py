@@ -13,7 +13,7 @@ from django.db import migrations, models
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity.comparison import find_loss
 from dref_django.core.commands import ABSENT, Status, Write
 from dref_django.core.names import GROUP_SEPARATOR

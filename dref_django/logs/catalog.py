@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.flows import new_idempotency_key, pages
+from dref_django.backends.flows import pages
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.support import lack_of
 from dref_django.core.commands import Append, Read, Scan
 from dref_django.core.names import grouped

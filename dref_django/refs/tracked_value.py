@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import copy
 from typing import Final
 
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import (
     KEEP,
     MUTATIONS,

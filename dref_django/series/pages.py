@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Data, Reply, Write
 from dref_django.core.names import GROUP_SEPARATOR, RESERVED

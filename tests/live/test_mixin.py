@@ -167,7 +167,7 @@ async def test_two_bridges_into_one_group_both_send(settings: Any) -> None:
 async def test_bridge_tries_again_what_the_layer_did_not_take(
     settings: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("dref_django.live.mixin.RETRY", 0.01)
+    monkeypatch.setattr("dref_django.live.bridge.RETRY", 0.01)
     settings.CHANNEL_LAYERS = {"default": {"BACKEND": "channels.layers.InMemoryChannelLayer"}}
     layer = get_channel_layer()
     channel = await layer.new_channel()

@@ -9,7 +9,7 @@ import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dref_django.backends.contents import MARKERS
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Delete, Read, Reply, Write
 from dref_django.core.names import grouped
 

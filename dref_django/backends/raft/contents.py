@@ -24,7 +24,7 @@ from typing import IO, TYPE_CHECKING, Final
 import msgpack
 
 from dref_django.backends.contents import MARKERS, Contents, all_rows
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import ABSENT, Notice, Patch, Row, Write
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.names import grouped

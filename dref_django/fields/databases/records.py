@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Read, Reply, Status, Write
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.core.reserved import FIELDS

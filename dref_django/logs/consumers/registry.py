@@ -6,7 +6,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from dref_django import backends
-from dref_django.backends.flows import new_idempotency_key, pages
+from dref_django.backends.flows import pages
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import ABSENT, Delete, Scan, Write
 from dref_django.core.names import LOGS, grouped
 from dref_django.exceptions import OutcomeUnknown, Unavailable

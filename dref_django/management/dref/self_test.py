@@ -13,7 +13,7 @@ from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 
 
 from dref_django import backends
 from dref_django.backends import Backend
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Acquire, Delete, Inspect, Release, Write
 from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError, Unavailable

@@ -11,7 +11,7 @@ from asgiref.sync import async_to_sync
 from django.db import connections, transaction
 
 from dref_django.backends.base import Params
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.postgres import PostgresBackend
 from dref_django.backends.postgres.join_transaction import OwnLock
 from dref_django.core.commands import Add

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from dref_django.backends.flows import new_idempotency_key
+from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.process import lifecycle
 from dref_django.core.process.lifecycle import Stage
 from tests.support.processes import run_python
@@ -71,7 +71,7 @@ class TestForkInC:
         """Two workers with the same keys would take each other's changes for their own."""
         printed = in_forked_child(
             "print(new_idempotency_key().hex(), flush=True)",
-            before="from dref_django.backends.flows import new_idempotency_key\n"
+            before="from dref_django.backends.idempotency import new_idempotency_key\n"
             "print((int.from_bytes(new_idempotency_key()) + 1).to_bytes(8).hex(), flush=True)",
         )
         would_be, own = printed.split()

@@ -1,6 +1,6 @@
-"""Runs recipes: operations on a backend that are written once, as generators, for blocking and for async callers.
+"""Runs flows: operations on a backend that are written once, as generators, for blocking and for async callers.
 
-A recipe (update a ref, take a lock) yields steps and receives their results:
+A flow (update a ref, take a lock) yields steps and receives their results:
 
 - a command, or a list of commands: its reply, or the list of replies;
 - `Within(seconds, command)`: the reply to one command that has a time limit of its own;
@@ -8,7 +8,7 @@ A recipe (update a ref, take a lock) yields steps and receives their results:
 - `Pause(seconds, waker)`: True when the waker was set, False after `seconds`;
 - `Await(future)`: the result of something under way on the background loop.
 
-An exception of a step is raised inside the recipe, at its `yield`.
+An exception of a step is raised inside the flow, at its `yield`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Call(NamedTuple):
 
 
 class Within(NamedTuple):
-    """A recipe's request to run a command with a shorter timeout than the backend's. Not for transactions."""
+    """A flow's request to run a command with a shorter timeout than the backend's. Not for transactions."""
 
     seconds: float
     command: Command
@@ -70,7 +70,7 @@ Flow: TypeAlias = Generator[Step, Any, R]
 
 
 def scan(command: Scan | ScanLeases, take: Callable[[Sequence[Any]], object]) -> Flow[None]:
-    """Runs a scan to its end as a recipe, and calls `take` with the rows of each reply."""
+    """Runs a scan to its end as a flow, and calls `take` with the rows of each reply."""
     while True:
         reply: Reply = yield command
         take(reply.page)
@@ -100,7 +100,7 @@ def server_time(backend: Backend) -> int:
 
 
 class Executor(Protocol):
-    """Executes the commands of a recipe: a backend, or a unit of work in its place."""
+    """Executes the commands of a flow: a backend, or a unit of work in its place."""
 
     @property
     def params(self) -> Params: ...
@@ -111,9 +111,9 @@ class Executor(Protocol):
 
 
 def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
-    """Runs the recipe in the calling thread. Raises `SynchronousOnlyOperation` inside a running event loop.
+    """Runs the flow in the calling thread. Raises `SynchronousOnlyOperation` inside a running event loop.
 
-    `in_loop` allows it there, for recipes that block for a moment at most. So does DJANGO_ALLOW_ASYNC_UNSAFE.
+    `in_loop` allows it there, for flows that block for a moment at most. So does DJANGO_ALLOW_ASYNC_UNSAFE.
     """
     if not in_loop and asyncio._get_running_loop() is not None:
         refuse_running_loop()
@@ -121,7 +121,7 @@ def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
 
 
 async def adrive(backend: Executor, flow: Flow[R]) -> R:
-    """Runs the recipe as part of the current task."""
+    """Runs the flow as part of the current task."""
     return await arun(flow, partial(_aperform, backend))
 
 

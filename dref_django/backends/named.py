@@ -22,7 +22,7 @@ LONGEST_NAME: Final = 100
 
 
 class Named:
-    """The base class of logs, series and limits: has a name and a backend alias, and runs recipes on that backend."""
+    """The base class of logs, series and limits: has a name and a backend alias, and runs flows on that backend."""
 
     _kind: ClassVar[str]
     """The name of the public class, for messages."""

@@ -20,7 +20,7 @@ from .stripes import MAX_STRIPES, add_up
 R = TypeVar("R")
 
 _buffering: WeakSet[Flow[Any]] = WeakSet()
-"""The recipes that only add to this process's buffer. They must work while the backend cannot be reached."""
+"""The flows that only add to this process's buffer. They must work while the backend cannot be reached."""
 
 
 class _AnyBufferedCounter(type):

@@ -48,7 +48,7 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
 
 
 def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
-    """Runs the recipe `watching` to resume watching a ref, and returns the ref's cached value.
+    """Runs the flow `watching` to resume watching a ref, and returns the ref's cached value.
 
     In an outage, it returns the copy in `released`, which is the last value that this process has seen.
     """

@@ -27,7 +27,7 @@ def declaration_of(log: Log[Any]) -> LogDeclaration:
 
 
 def binding_of(log: Log[Any]) -> Binding:
-    """Returns the log's `Binding` (its backend and schema), which the recipes of `reading.py` take."""
+    """Returns the log's `Binding` (its backend and schema), which the flows of `reading.py` take."""
     return log._bind()
 
 

@@ -82,11 +82,11 @@ def hub_of(ref: BaseRef[Any]) -> Hub:
     return ref._bind().hub
 
 
-# --- recipes ------------------------------------------------------------------------------------------------------
+# --- flows --------------------------------------------------------------------------------------------------------
 
 
-def run_recipe(ref: BaseRef[Any], flow: Flow[T]) -> T:
-    """Runs a recipe on the ref's backend, as part of the caller's `transaction()` if there is one."""
+def run_flow(ref: BaseRef[Any], flow: Flow[T]) -> T:
+    """Runs a flow on the ref's backend, as part of the caller's `transaction()` if there is one."""
     return ref._run(flow)
 
 
@@ -96,10 +96,10 @@ def shown_value(ref: BaseRef[T]) -> T:
 
 
 def incrementing(counter: Counter, amount: int) -> Flow[int]:
-    """Returns the recipe that does `counter.increment(amount)`."""
+    """Returns the flow that does `counter.increment(amount)`."""
     return counter._add(amount)
 
 
 def incrementing_unbuffered(counter: BufferedCounter, amount: int) -> Flow[int]:
-    """Returns a recipe that adds to a buffered counter's stored value at once, bypassing the buffer."""
+    """Returns a flow that adds to a buffered counter's stored value at once, bypassing the buffer."""
     return Counter._count(cast("Counter", counter), amount)

@@ -10,7 +10,7 @@ from .series import Series
 
 
 def reading_series(series: Series, query: Query) -> Flow[Reading]:
-    """Returns a recipe that reads the buckets from which all points and totals of `query` are computed."""
+    """Returns a flow that reads the buckets from which all points and totals of `query` are computed."""
     return series._read(query)
 
 

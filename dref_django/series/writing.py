@@ -1,4 +1,4 @@
-"""The recipes that change a stored series.
+"""The flows that change a stored series.
 
 A write reads the head and its pages, merges, and replaces them in one compare-and-set batch. So all resolutions have a
 value or none has, and a batch that arrives late fails, since the head has changed.

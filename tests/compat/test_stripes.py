@@ -51,7 +51,7 @@ def test_those_who_start_together_all_read_the_sum(backend):
 @pytest.mark.trial
 @everywhere
 def test_any_order_of_steps_and_any_kill_keeps_the_sum(backend):
-    """A recipe that is dropped is a killed process. A writer of the old release still counts meanwhile."""
+    """A flow that is dropped is a killed process. A writer of the old release still counts meanwhile."""
     for seed in range(40):
         chance, name, total = random.Random(seed), f"views-{seed}", 30
         store(backend, name, 3)

@@ -22,7 +22,7 @@ from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url
 from tests.admin.forms import Form
 from tests.fields.shop.models import Offer
-from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
+from tests.inputs.shop import Carrier, Contact, Location, Priority, Sale, Shipping, Site
 from tests.support.effort import repeats
 
 pytestmark = pytest.mark.django_db
@@ -44,7 +44,7 @@ VALUES = {
     timedelta: st.timedeltas(),
     UUID: st.uuids(),
     Carrier: st.sampled_from(Carrier),
-    Level | None: st.none() | st.sampled_from(Level),
+    Priority | None: st.none() | st.sampled_from(Priority),
     Literal["a", 1, None]: st.sampled_from(["a", 1, None]),
     int | str: st.integers(0, 9) | TEXTS,
     list[str]: st.lists(TEXTS),
@@ -55,7 +55,7 @@ VALUES = {
         Site, st.booleans(), st.integers(0, 9), st.builds(Sale, st.decimals(), st.dates()), st.lists(TEXTS)
     ),
     Contact: st.fixed_dictionaries({"mail": TEXTS}, optional={"floor": st.integers(0, 9)}),
-    Point | None: st.none() | st.builds(Point, st.floats()),
+    Location | None: st.none() | st.builds(Location, st.floats()),
     Shipping: st.builds(Shipping, st.decimals(allow_nan=False, allow_infinity=False)),
 }
 FIELDS = {"price": Decimal, "hold": timedelta, "ends": datetime, "carrier": Carrier, "title": str}

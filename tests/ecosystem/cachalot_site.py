@@ -8,7 +8,7 @@ from django.contrib.auth.models import Group
 from django.core.management import call_command
 
 from dref_django.live.policy import AsRendered
-from tests.live.access.rendered_site import Visitor
+from tests.live.access.rendered_site import SiteVisitor
 from tests.live.access.tenant_site import in_thread, names
 
 
@@ -31,8 +31,8 @@ class ByManager(AsRendered):
 
 
 async def visit():
-    ann = await Visitor.named("ann")
-    bob = await Visitor.named("bob")
+    ann = await SiteVisitor.named("ann")
+    bob = await SiteVisitor.named("bob")
     await bob.user.groups.aadd(await Group.objects.acreate(name="test.bob"))
     rights = await bob.open('{% dref "test.bob" %}')
     return {"bob": await bob.may_watch(rights), "ann": await ann.may_watch({}, "test.bob")}

@@ -11,7 +11,7 @@ from django_session_timeout.middleware import SESSION_TIMEOUT_KEY
 from tests import settings as plain_settings
 from tests.live.access.background_requests import data_of, refresh
 from tests.live.access.handshakes import Recording, on_both_servers, socket, watch
-from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site, pytestmark  # noqa: F401
 from tests.live.conftest import _isolated  # noqa: F401
 
 
@@ -35,7 +35,7 @@ async def test_second_factor(settings):
     settings.MIDDLEWARE = plain_settings.MIDDLEWARE
     settings.DREF_POLICY = Recording()
     settings.DREF_LIVE = {"RECHECK": 0.05}
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     await ann.open()
     gate = ["django_otp.middleware.OTPMiddleware", f"{__name__}.second_factor_required"]
     settings.MIDDLEWARE = [*settings.MIDDLEWARE, *gate]
@@ -59,7 +59,7 @@ async def test_idle_timeout(settings, engine, server):
     settings.SESSION_EXPIRE_AFTER_LAST_ACTIVITY = True
     settings.SESSION_EXPIRE_SECONDS = 3600
     settings.DREF_POLICY = Recording()
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     rights = await ann.open()
     last_click = time.time() - 600
     await store(ann, SESSION_TIMEOUT_KEY, last_click)

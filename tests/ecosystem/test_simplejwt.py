@@ -8,7 +8,7 @@ from rest_framework_simplejwt.tokens import AccessToken
 from dref_django.live.policy import AsRendered
 from tests.live.access import handshakes
 from tests.live.access.handshakes import Recording, socket, watch
-from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site, pytestmark  # noqa: F401
 from tests.live.conftest import _isolated  # noqa: F401
 
 install = handshakes.install
@@ -31,13 +31,13 @@ async def test_user_from_a_middleware(user, install, settings, is_lazy, declared
         return get_response(request)
 
     settings.DREF_POLICY = type("Declares", (AsRendered,), {"needs_middleware": declared})
-    visitor = Visitor()
+    visitor = SiteVisitor()
     assert await visitor.may_watch(await visitor.open(), "test.other") == ["test.views"]
 
 
 async def test_user_from_channels_middleware_outlasts_rechecks(user, settings):
     settings.DREF_LIVE = {"RECHECK": 0.05}
     settings.DREF_POLICY = policy = Recording()
-    async with socket(Visitor(), user=user) as client:
+    async with socket(SiteVisitor(), user=user) as client:
         await watch(client, "test.views")
         assert await policy.next_users() == [user] * 3

@@ -15,7 +15,7 @@ class Carrier(models.TextChoices):
     UPS = "ups", "United Parcel"
 
 
-class Level(enum.IntEnum):
+class Priority(enum.IntEnum):
     LOW = 1
     HIGH = 2
 
@@ -43,7 +43,7 @@ class Contact(TypedDict):
     floor: NotRequired[int]
 
 
-class Point(NamedTuple):
+class Location(NamedTuple):
     x: float
     y: float = 0.0
 

@@ -20,7 +20,7 @@ from dref_django import DRef, InvalidValue
 from dref_django.inputs.reader import read_json, read_text, refusals_of
 from dref_django.inputs.scalars import scalar_for
 from dref_django.testing import isolate
-from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
+from tests.inputs.shop import Carrier, Contact, Location, Priority, Sale, Shipping, Site
 from tests.support.near_valid import altered_text, many_examples
 
 
@@ -48,13 +48,13 @@ class Window:
         (time, ["18:30"], time(18, 30)),
         (datetime, ["2030-12-24 18:30", "2030-12-24T18:30:00+00:00"], datetime(2030, 12, 24, 18, 30, tzinfo=UTC)),
         (Carrier, ["ups", "UPS", '"UPS"', "united parcel"], Carrier.UPS),
-        (Level, ["2", "high", '"2"'], Level.HIGH),
+        (Priority, ["2", "high", '"2"'], Priority.HIGH),
         (Literal["a", "A"], ["A"], "A"),
         (list[Decimal], ["[49.90]", '["49.90"]'], [Decimal("49.90")]),
         (dict[Carrier, Decimal], ['{"UPS": 4.50}'], {Carrier.UPS: Decimal("4.50")}),
         (tuple[int, timedelta], ["[1, 60]"], (1, timedelta(minutes=1))),
         (Site, ['{"sale": {"price": 9.90}}'], Site(sale=Sale(Decimal("9.90")))),
-        (Point | None, ['{"x": "1"}'], Point(1.0)),
+        (Location | None, ['{"x": "1"}'], Location(1.0)),
         (
             Shipping,
             ['{"type": "Shipping", "freeFrom": 5, "takes": "1:00:00"}'],
@@ -251,11 +251,11 @@ TYPED = {
     str | None: '"Hello"',
     Decimal: "49.90",
     datetime: "2030-12-24 18:30+01:00",
-    Level: "2",
+    Priority: "2",
     set[Decimal]: '[1, 4.50, "2"]',
     list[date]: "2030-12-24\t12/25/2030",
     tuple[time, timedelta]: '["18:30", 60]',
-    dict[Carrier, Point]: '{"UPS": {"x": "1"}}',
+    dict[Carrier, Location]: '{"UPS": {"x": "1"}}',
     Site: '{"max_items": 5, "sale": {"price": 9.90}, "tags": ["a"]}',
     Shipping: '{"type": "Shipping", "freeFrom": 5, "takes": "PT2H"}',
     None: '{"a": [1, 1.5, null]}',

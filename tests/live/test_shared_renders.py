@@ -20,7 +20,7 @@ from django.utils import timezone
 
 from dref_django.asgi import get_asgi_application
 from dref_django.live import shared_renders
-from tests.live.access.rendered_site import Visitor, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, pytestmark  # noqa: F401
 from tests.live.client import TIMEOUT
 
 CONTENT = "{{ user }} {{ request.user }} {{ messages|join:'' }} {{ request.COOKIES }} {% csrf_token %}{{ csrf_token }}"
@@ -81,7 +81,7 @@ def get(settings):
 
 
 async def test_one_rendering_for_each_version_address_host_and_language(get):
-    visitors = [await Visitor.named(name) for name in ("ann", "bob", "guest")]
+    visitors = [await SiteVisitor.named(name) for name in ("ann", "bob", "guest")]
     answers = await asyncio.gather(*(get("/page/", "v1", cookie=each.cookie) for each in visitors))
     assert answers == [await get("/page/", "v1")] * 3
     assert len(renders) == 1
@@ -93,7 +93,7 @@ async def test_one_rendering_for_each_version_address_host_and_language(get):
 
 
 async def test_view_that_tries_finds_nothing_of_the_visitor(get):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     secrets = {"authorization": "Bearer secret", "x_forwarded_for": "203.0.113.7", "remote_user": "secret"}
     cookie = f"{ann.cookie}; csrftoken={'secret00' * 4}"
     status, headers, text = await get("/page/", "v1", query=b"curious", cookie=cookie, **secrets)
@@ -105,7 +105,7 @@ async def test_view_that_tries_finds_nothing_of_the_visitor(get):
 
 @pytest.mark.parametrize("address", ["/page/", "/größe/"])
 async def test_block_is_the_same_in_the_visitors_own_page_and_in_a_refresh(get, address):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     *_, own = await get(address, cookie=ann.cookie)
     state = json.loads(html.unescape(re.findall('data-dref-block="(.*?)"', own)[0]))
     *_, refreshed = await get(address, "v1", signature=state["shared"]["signature"])
@@ -141,7 +141,7 @@ async def test_times_stay_in_the_zone_of_the_page(get):
 
 
 async def test_view_that_needs_a_user_fails_aloud(get, caplog):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     status, _, text = await get("/private/", "v1", cookie=ann.cookie)
     assert (status, text) == (403, "")
     assert "'/private/' answered the refresh of a shared block with status 302" in caplog.text

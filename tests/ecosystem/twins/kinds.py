@@ -6,7 +6,7 @@ from decimal import Decimal
 from uuid import UUID
 
 from dref_django.fields import DRefCounterField, DRefField, DRefFlagField
-from tests.inputs.shop import Carrier, Contact, Level, Point, Sale
+from tests.inputs.shop import Carrier, Contact, Location, Priority, Sale
 
 DAY = date(2030, 1, 2)
 MOMENT = datetime(2030, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
@@ -42,9 +42,9 @@ DECLARED = {
     tuple[int, str]: [(1, "a")],
     set[Carrier]: [set(), {Carrier.UPS}],
     Carrier: [Carrier.UPS],
-    Level: [Level.HIGH],
+    Priority: [Priority.HIGH],
     Sale: [Sale(Decimal("1.50"), DAY)],
-    Point: [Point(1.5)],
+    Location: [Location(1.5)],
     Contact: [{"mail": "a"}],
 }
 

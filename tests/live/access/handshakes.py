@@ -11,7 +11,7 @@ from django.http import HttpResponseForbidden
 from dref_django.asgi import get_asgi_application
 from dref_django.live.access.logins import login_of
 from dref_django.live.policy import AsRendered
-from tests.live.access.rendered_site import Visitor
+from tests.live.access.rendered_site import SiteVisitor
 from tests.live.client import TIMEOUT, Client
 
 UVICORN = {"asgi": {"version": "3.0", "spec_version": "2.4"}}
@@ -36,7 +36,7 @@ def install(settings):
 
 @pytest.fixture
 async def ann():
-    visitor = await Visitor.named("ann")
+    visitor = await SiteVisitor.named("ann")
     await User.objects.aupdate(is_staff=True, is_superuser=True)
     return visitor
 

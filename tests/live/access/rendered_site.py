@@ -52,7 +52,7 @@ def _site(_isolated, settings):
     cache.clear()
 
 
-class Visitor:
+class SiteVisitor:
     """A browser: its cookies, its pages and its websocket."""
 
     def __init__(self):

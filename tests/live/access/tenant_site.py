@@ -8,7 +8,7 @@ from django.contrib.auth.models import Group
 from django.urls import include, path
 
 from tests.live.access import rendered_site
-from tests.live.access.rendered_site import Visitor
+from tests.live.access.rendered_site import SiteVisitor
 
 urlpatterns = [
     *rendered_site.urlpatterns,
@@ -44,7 +44,7 @@ async def ann(install, settings, policy):
     paths.clear()
     settings.ROOT_URLCONF = __name__
     settings.DREF_POLICY = policy
-    visitor = await Visitor.named("ann")
+    visitor = await SiteVisitor.named("ann")
     await visitor.user.groups.acreate(name=OWN)
     await Group.objects.acreate(name=OTHER)
     return visitor

@@ -13,7 +13,7 @@ from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.policy import AsRendered
 from dref_django.live.protocol.wire import ALIAS_SEPARATOR
 from dref_django.testing import isolate
-from tests.live.access.rendered_site import VIEWS, Visitor, _site, pytestmark, rotate_key, with_other_sign_ins  # noqa: F401
+from tests.live.access.rendered_site import VIEWS, SiteVisitor, _site, pytestmark, rotate_key, with_other_sign_ins  # noqa: F401
 from tests.live.client import TIMEOUT
 
 HOLDERS = ["ann", "ann in another browser", "bob", "guest", "guest in another browser", "anonymous", "anonymous too"]
@@ -25,7 +25,7 @@ MAY_USE_THE_PAGE_OF["anonymous"] = HOLDERS
 @pytest.mark.usefixtures("with_other_sign_ins")
 @pytest.mark.parametrize("owner", MAY_USE_THE_PAGE_OF)
 async def test_who_holds_whose_page(owner, settings):
-    visitors = {name: await Visitor.named(name) for name in HOLDERS}
+    visitors = {name: await SiteVisitor.named(name) for name in HOLDERS}
     assert await visitors[owner].may_watch({}, "test.views") == []
     rights = await visitors[owner].open()
     assert [name for name, each in visitors.items() if await each.may_watch(rights)] == MAY_USE_THE_PAGE_OF[owner]
@@ -34,7 +34,7 @@ async def test_who_holds_whose_page(owner, settings):
 
 
 async def test_right_is_for_reading_one_name():
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     right = (await ann.open())["test.views"]
     others = ["test.other", "dref.changed:test.views", "dref.flag:test.views", "dref.presence:test.views"]
     assert await ann.may_watch(dict.fromkeys(others, right)) == []
@@ -56,13 +56,13 @@ async def test_right_is_for_reading_one_name():
 
 @pytest.mark.parametrize("wrong", ["", ":", "::", "x" * 1000, "\ud800:a:b"])
 async def test_text_that_is_no_right_is_refused(wrong):
-    assert await Visitor().may_watch({"test.views": wrong}) == []
+    assert await SiteVisitor().may_watch({"test.views": wrong}) == []
 
 
 async def test_right_is_for_one_back_end(settings):
     settings.DREF_BACKENDS = {"fast": {"BACKEND": "memory", "KEY_PREFIX": "fast"}}
     with isolate():
-        visitor, job = Visitor(), DRef("test.job", using="fast")
+        visitor, job = SiteVisitor(), DRef("test.job", using="fast")
         await job.aset({"done": 1, "owner": "bob"})
         ((name, right),) = (await visitor.open('{% dref job field="done" %}', job=job)).items()
         assert await visitor.may_watch({name: right}) == []
@@ -88,7 +88,7 @@ async def change_password(ann):
 async def test_right_ends_with_the_sign_in(end, limits):
     if end is not sign_out:  # which needs no wait
         limits(RECHECK=0.05)
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     rights, cookie = await ann.open(), ann.cookie
     async with ann.socket() as client:
         await client.watch("test.views", rights=rights)
@@ -102,7 +102,7 @@ async def test_right_ends_with_the_sign_in(end, limits):
 @pytest.mark.parametrize("engine", ["db", "signed_cookies"])
 async def test_right_does_not_come_back_with_the_next_sign_in(engine, settings):
     settings.SESSION_ENGINE = f"django.contrib.sessions.backends.{engine}"
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     rights = await ann.open()
     session = await ann.browser.asession()
     await session.aset("cart", 1)
@@ -119,7 +119,7 @@ async def test_right_expires_and_the_view_gives_a_new_one(limits, monkeypatch, c
     limits(RECHECK=0.05)
     now = [1_800_000_000]
     monkeypatch.setattr("django.core.signing.time", type("time", (), {"time": lambda: now[0]}))
-    visitor = Visitor()
+    visitor = SiteVisitor()
     rights = await visitor.open()
     assert 'data-view="/page/"' in visitor.html
     now[0] += 3600
@@ -148,7 +148,7 @@ JOB = {"done": 1, "total": 4, "owner": {"name": "Bob", "salary": 9}, "steps": ["
     ],
 )
 async def test_tag_that_shows_a_part_gives_only_that_part(source, sent):
-    visitor, job = Visitor(), DRef("test.job", JOB)
+    visitor, job = SiteVisitor(), DRef("test.job", JOB)
     await job.aset(JOB)
     ((name, right),) = (await visitor.open(source, job=job)).items()
     assert not re.search(r"salary&quot;:9", visitor.html)
@@ -160,7 +160,7 @@ async def test_tag_that_shows_a_part_gives_only_that_part(source, sent):
 
 
 async def test_page_does_not_hear_of_changes_in_other_parts():
-    visitor, job = Visitor(), DRef("test.job")
+    visitor, job = SiteVisitor(), DRef("test.job")
     await job.aset(JOB)
     rights = await visitor.open('{% dref job field="done" %}{% dref job field="total" %}', job=job)
     done, total = rights
@@ -175,7 +175,7 @@ async def test_page_does_not_hear_of_changes_in_other_parts():
 
 
 async def test_count_of_a_room_does_not_give_its_members():
-    visitor, room = Visitor(), Presence("test.room")
+    visitor, room = SiteVisitor(), Presence("test.room")
     rights = await visitor.open('{% dref "dref.presence:test.room" field="count" %}')
     async with visitor.socket() as client:
         await client.watch(*rights, rights=rights)
@@ -185,7 +185,7 @@ async def test_count_of_a_room_does_not_give_its_members():
 
 
 async def test_flags_charts_and_blocks_are_covered_without_their_values():
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     source = """{% dref_flag beta %}new{% enddref_flag %} {% dref_flag "test.later" %}new{% enddref_flag %}
         {% dref_chart sales window="1h" %} {% dref_block orders chat %}rows{% enddref_block %}"""
     declared = {"beta": Flag("test.beta"), "sales": Series("test.sales"), "chat": Log("test.chat")}
@@ -200,15 +200,15 @@ async def test_flags_charts_and_blocks_are_covered_without_their_values():
 
 
 async def test_records_of_the_app_stay_hidden():
-    visitor = Visitor()
+    visitor = SiteVisitor()
     rights = await visitor.open('{% dref name %}{% dref name field="0" %}', name="test.views\x1fdref.history")
     assert await visitor.may_watch({}, *rights) == await visitor.may_watch(rights) == []
 
 
 async def test_event_stream_takes_rights():
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     query = urlencode({"name": "test.views", "rights": json.dumps(await ann.open())})
-    for visitor, answer in ((ann, b'"watching"'), (await Visitor.named("bob"), b'"forbidden"')):
+    for visitor, answer in ((ann, b'"watching"'), (await SiteVisitor.named("bob"), b'"forbidden"')):
         server = await visitor.request("/events/", query)
         _retry, _hello, first = [(await server.receive_output(TIMEOUT))["body"] for _ in range(3)]
         await server.send_input({"type": "http.disconnect"})
@@ -218,25 +218,25 @@ async def test_event_stream_takes_rights():
 
 @pytest.mark.parametrize("address", ["/async/", "/no-template/"])
 async def test_other_kinds_of_views_give_the_same_right(address):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     rights = await ann.open(address=address)
     assert await ann.may_watch(rights) == ["test.views"]
-    assert await Visitor().may_watch(rights) == []
+    assert await SiteVisitor().may_watch(rights) == []
 
 
 @pytest.mark.parametrize("address", ["/cached/", "/public/"])
 async def test_only_pages_of_anonymous_visitors_may_be_in_shared_caches(address):
-    ann, anonymous = await Visitor.named("ann"), Visitor()
+    ann, anonymous = await SiteVisitor.named("ann"), SiteVisitor()
     own = await ann.open(address=address)
     assert b"private" in ann.headers[b"Cache-Control"]
     assert b"public" not in ann.headers[b"Cache-Control"]
     assert await anonymous.open(address=address) != own
     assert b"private" not in anonymous.headers[b"Cache-Control"]
-    assert await Visitor().may_watch(await Visitor().open(address=address)) == ["test.views"]
+    assert await SiteVisitor().may_watch(await SiteVisitor().open(address=address)) == ["test.views"]
 
 
 async def test_cached_fragment_has_no_right_and_the_log_says_so(caplog):
-    ann, inner = await Visitor.named("ann"), engines["django"].from_string("{% load dref %}" + VIEWS).template
+    ann, inner = await SiteVisitor.named("ann"), engines["django"].from_string("{% load dref %}" + VIEWS).template
     assert await ann.open("{% load cache %}{% cache 60 top %}{% include inner %}{% endcache %}", inner=inner) == {}
     assert await ann.may_watch({}, "test.views") == []
     assert "none inside {% cache %}" in caplog.text
@@ -251,14 +251,14 @@ class Stricter(AsRendered):
 
 async def test_subclass_allows_and_denies_more(settings):
     settings.DREF_POLICY = f"{__name__}.Stricter"
-    visitor = Visitor()
+    visitor = SiteVisitor()
     rights = await visitor.open(VIEWS + '{% dref "test.payroll" %}{% dref "test.payroll" field="sum" %}')
     assert len(rights) == 3
     assert await visitor.may_watch(rights, "test.public") == ["test.views", "test.public"]
 
 
 async def test_default_policy_neither_gives_nor_takes_rights(settings):
-    visitor = Visitor()
+    visitor = SiteVisitor()
     rights = await visitor.open()
     del settings.DREF_POLICY
     assert await visitor.may_watch(rights) == []
@@ -267,7 +267,7 @@ async def test_default_policy_neither_gives_nor_takes_rights(settings):
 
 
 async def test_rights_for_names_that_are_not_watched_do_not_pile_up():
-    rights = await Visitor().open(VIEWS + '{% dref "test.other" %}')
+    rights = await SiteVisitor().open(VIEWS + '{% dref "test.other" %}')
     held = HeldRights(AsRendered(), "default", None)
     held.add(rights)
     held.keep(["test.views"])
@@ -276,4 +276,4 @@ async def test_rights_for_names_that_are_not_watched_do_not_pile_up():
 
 async def test_right_needs_no_authentication_middleware(settings):
     settings.MIDDLEWARE = []
-    assert await Visitor().may_watch(await Visitor().open()) == ["test.views"]
+    assert await SiteVisitor().may_watch(await SiteVisitor().open()) == ["test.views"]

@@ -21,7 +21,7 @@ from dref_django.live.mixin import DRefConsumerMixin
 from dref_django.live.policy import AsRendered, AsyncPolicy
 from tests.live.access import handshakes
 from tests.live.access.handshakes import WITH_TOKENS, reject, socket, watch, with_any_claim
-from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site, pytestmark  # noqa: F401
 from tests.live.access.tenant_site import OTHER, OWN, ann, in_context, in_thread, names, paths  # noqa: F401
 from tests.live.client import TIMEOUT
 from tests.live.polling.client import Poller

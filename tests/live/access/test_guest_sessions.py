@@ -13,7 +13,7 @@ from dref_django import DRef
 from dref_django.live.policy import Rendered
 from tests.live.access import handshakes
 from tests.live.access.handshakes import socket, watch, with_any_claim
-from tests.live.access.rendered_site import VIEWS, Visitor, _site, pytestmark, shown  # noqa: F401
+from tests.live.access.rendered_site import VIEWS, SiteVisitor, _site, pytestmark, shown  # noqa: F401
 from tests.live.client import TIMEOUT
 
 install = handshakes.install
@@ -24,7 +24,7 @@ passed = threading.Event()
 
 @pytest.fixture
 async def guest():
-    return await Visitor.named("guest")
+    return await SiteVisitor.named("guest")
 
 
 @with_any_claim
@@ -51,7 +51,7 @@ async def test_token_outlasts_rechecks_while_the_session_lasts(guest, policy):
 
 async def test_token_outlasts_a_change_of_a_session_that_is_stored_in_the_cookie(settings):
     settings.SESSION_ENGINE = "django.contrib.sessions.backends.signed_cookies"
-    guest = await Visitor.named("guest")
+    guest = await SiteVisitor.named("guest")
     rights = await guest.open()
     session = await guest.browser.asession()
     await session.aset("cart", "full")
@@ -111,7 +111,7 @@ def sessions_by_tenant(settings):
 @pytest.mark.usefixtures("sessions_by_tenant")
 async def test_token_of_a_user_works_with_a_session_that_only_the_middleware_finds():
     before = tenant.set("acme")
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     tenant.reset(before)
     assert await ann.may_watch(await ann.open()) == ["test.views"]
 
@@ -120,7 +120,7 @@ async def test_token_of_a_user_works_with_a_session_that_only_the_middleware_fin
 async def test_session_that_only_the_middleware_finds_ends_only_when_it_is_gone(settings):
     settings.DREF_LIVE = {"RECHECK": 0.05}
     before = tenant.set("acme")
-    guest = await Visitor.named("guest")
+    guest = await SiteVisitor.named("guest")
     session = await guest.browser.asession()
     tenant.reset(before)
     rights = await guest.open()

@@ -8,7 +8,7 @@ from dref_django import Presence
 from dref_django.live.policy import AsRendered, AsyncPolicy
 from tests.live.access import handshakes, tenant_site
 from tests.live.access.handshakes import WITH_TOKENS, reject, socket, watch, with_any_claim
-from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site, pytestmark  # noqa: F401
 from tests.live.access.tenant_site import OTHER, OWN, in_context, in_thread, names, paths
 from tests.live.client import TIMEOUT
 
@@ -115,7 +115,7 @@ async def test_rejected_visitor_gets_nothing_by_token(ann, install, caplog):
 
 @pytest.mark.parametrize("policy", [Static])
 async def test_user_from_channels_middleware(ann):
-    async with socket(Visitor(), user=await User.objects.aget()) as client:
+    async with socket(SiteVisitor(), user=await User.objects.aget()) as client:
         await client.say("watch", names=[OTHER])
         await client.expect("error", code="forbidden")
         await client.expect("watching", names=[])

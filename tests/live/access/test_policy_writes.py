@@ -14,7 +14,7 @@ from dref_django.live.access.policy_writes import PolicyWrites, may_write
 from dref_django.live.policy import AsRendered, AsyncPolicy
 from tests.live.access import handshakes
 from tests.live.access.handshakes import UVICORN, socket
-from tests.live.access.rendered_site import Visitor, _site  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site  # noqa: F401
 
 install = handshakes.install
 on_socket = [pytest.mark.asyncio, pytest.mark.django_db(transaction=True)]
@@ -109,25 +109,25 @@ class TestOnSocket:
     async def test_one_vote(self, install, settings, policy, middleware, name):
         settings.DREF_POLICY = policy
         install(middleware)
-        assert await votes(await Visitor.named(name)) == ["written", "forbidden", "forbidden"]
+        assert await votes(await SiteVisitor.named(name)) == ["written", "forbidden", "forbidden"]
         assert await Group.objects.acount() == 1
 
     async def test_guest_votes_although_a_middleware_records_each_visit(self, install, settings):
         settings.DREF_POLICY = OneVote
         install(count_visit)
-        assert await votes(await Visitor.named("guest")) == ["written", "forbidden", "forbidden"]
+        assert await votes(await SiteVisitor.named("guest")) == ["written", "forbidden", "forbidden"]
         assert await Group.objects.acount() == 1
 
     async def test_guest_is_denied_if_a_new_cookie_would_be_lost(self, install, settings):
         settings.DREF_POLICY = OneVote
         install(rotation(is_early=True))
-        assert await votes(await Visitor.named("guest")) == ["forbidden"] * 3
+        assert await votes(await SiteVisitor.named("guest")) == ["forbidden"] * 3
         assert await Group.objects.acount() == 0
 
     async def test_token_that_rotates_after_the_view_stays_valid_and_the_vote_counts(self, install, settings):
         settings.DREF_POLICY = OneVote
         install(rotation(is_early=False))
-        ann = await Visitor.named("ann")
+        ann = await SiteVisitor.named("ann")
         assert await votes(ann) == ["written", "forbidden", "forbidden"]
         assert await has_valid_token(ann)
 
@@ -135,7 +135,7 @@ class TestOnSocket:
     async def test_vote_is_denied_if_its_record_would_lock_the_visitor_out(self, install, settings, middleware, caplog):
         settings.DREF_POLICY = OneVote
         install(middleware)
-        ann = await Visitor.named("ann")
+        ann = await SiteVisitor.named("ann")
         assert await votes(ann) == ["forbidden"] * 3
         assert await has_valid_token(ann)
         assert await Counter("test.votes").aget() == await Group.objects.acount() == 0
@@ -151,7 +151,7 @@ class TestOnSocket:
 
         settings.DREF_POLICY = Reads
         install(rotation(is_early=True))
-        ann = await Visitor.named("ann")
+        ann = await SiteVisitor.named("ann")
         assert await votes(ann) == ["written"] * 3
         assert await has_valid_token(ann)
 
@@ -164,7 +164,7 @@ class TestOnSocket:
         limits(RECHECK=0.05)
         settings.DREF_POLICY = Audits
         install(renew_cookie)
-        async with socket(await Visitor.named("ann")) as client:
+        async with socket(await SiteVisitor.named("ann")) as client:
             await handshakes.watch(client, "test.views")
             await client.expect("error", code="forbidden")
 
@@ -179,7 +179,7 @@ class TestOnSocket:
 
         settings.DREF_POLICY = Records
         await Group.objects.abulk_create([Group(name="test.audited"), Group(name="test.known")])
-        ann = await Visitor.named("ann")
+        ann = await SiteVisitor.named("ann")
         assert sorted(await ann.may_watch({}, "test.audited", "test.known", "test.new")) == ["test.known", "test.new"]
         assert await Group.objects.filter(name="test.new").aexists()
         assert REMEDY in caplog.text
@@ -193,14 +193,14 @@ class TestOnSocket:
                 return cache.add("voted", True) and User.objects.exists()
 
         settings.DREF_POLICY = InCache
-        assert await votes(await Visitor.named("ann")) == ["written", "forbidden", "forbidden"]
+        assert await votes(await SiteVisitor.named("ann")) == ["written", "forbidden", "forbidden"]
 
 
 @pytest.mark.django_db
 @pytest.mark.not_mysql("a socket closes the connection of a TestCase, except to SQLite in memory")
 def test_vote_in_a_test_case_which_never_commits(install, settings):
     async def vote():
-        return await votes(await Visitor.named("ann"))
+        return await votes(await SiteVisitor.named("ann"))
 
     settings.DREF_POLICY = OneVote
     install(renew_cookie)

@@ -7,7 +7,7 @@ from channels.sessions import SessionMiddlewareStack
 from django.contrib.auth.models import AnonymousUser
 
 from dref_django.live.routing import websocket_urlpatterns
-from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site, pytestmark  # noqa: F401
 from tests.live.access.watched_names import watched
 from tests.live.client import Client
 
@@ -31,7 +31,7 @@ WRONG_ROUTES = pytest.mark.parametrize(
 
 @WRONG_ROUTES
 async def test_denied_value_names_the_cause(application, cause, caplog):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     assert not await watched(await ann.open(), application=application, cookie=ann.cookie)
     assert cause in caplog.text
     assert "{% cache %}" not in caplog.text
@@ -39,7 +39,7 @@ async def test_denied_value_names_the_cause(application, cause, caplog):
 
 @WRONG_ROUTES
 async def test_denied_log_names_the_cause(application, cause, caplog):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     async with Client(application=application, cookie=ann.cookie) as client:
         await client.expect("hello")
         await client.say("follow", logs={"test.events": {}})
@@ -49,7 +49,7 @@ async def test_denied_log_names_the_cause(application, cause, caplog):
 
 @pytest.mark.parametrize("stack", [SessionMiddlewareStack, AuthMiddlewareStack])
 async def test_correct_route_is_not_blamed(stack, caplog):
-    ann = await Visitor.named("ann")
+    ann = await SiteVisitor.named("ann")
     assert not await watched({"test.views": "invalid"}, application=stack(ROUTER), cookie=ann.cookie)
     assert "needs a watch token" in caplog.text
 

@@ -10,7 +10,7 @@ from django.http import HttpResponse
 from dref_django import Flag, is_refresh
 from tests.live.access import handshakes
 from tests.live.access.handshakes import WITH_TOKENS, socket, with_any_claim
-from tests.live.access.rendered_site import Visitor, _site, pytestmark  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site, pytestmark  # noqa: F401
 from tests.live.client import TIMEOUT
 
 ann = handshakes.ann
@@ -96,7 +96,7 @@ async def test_middleware_runs_once_if_no_rule_needs_it(ann, opened, paths, func
 @pytest.mark.usefixtures("paths")
 @pytest.mark.parametrize(("function", "company"), [(strict, "acme"), (of_session, "guest")])
 async def test_event_stream_gets_the_attributes_of_its_request(opened, function, company):
-    guest = await Visitor.named("guest")
+    guest = await SiteVisitor.named("guest")
     rights = await opened(guest, function, where={"company": company})
     stream = await guest.request("/events/", urlencode({"name": NAME, "rights": json.dumps(rights)}))
     while b"snapshot" not in (event := (await stream.receive_output(TIMEOUT))["body"]):
@@ -131,8 +131,8 @@ async def test_changed_attribute_arrives_with_a_recheck(ann, opened, install, li
 
 async def test_attributes_need_no_authentication_middleware(opened, paths, settings):
     settings.MIDDLEWARE = settings.MIDDLEWARE[-1:]
-    rights = await opened(Visitor(), lenient, where={"company": "acme"})
-    async with socket(Visitor(), **WITH_TOKENS) as client:
+    rights = await opened(SiteVisitor(), lenient, where={"company": "acme"})
+    async with socket(SiteVisitor(), **WITH_TOKENS) as client:
         assert await first_value(client, rights) is True
 
 

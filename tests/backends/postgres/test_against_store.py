@@ -59,6 +59,12 @@ def no_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def postgres_tables(own_postgres_tables):
+    """In the shared database, a backend of an earlier test can still collect the garbage of every key prefix."""
+    return own_postgres_tables
+
+
+@pytest.fixture
 def bystander(make_backend: MakeBackend) -> Bystander:
     bystander = Bystander(make_backend(key_prefix=f"other-{secrets.token_hex(6)}", LOCKS="lease"), START)
     bystander.occupy(NAMES, OWNERS)

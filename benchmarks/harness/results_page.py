@@ -17,6 +17,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from dref_django import __version__
+
 PACKAGES: Final = ("Django", "redis", "psycopg")
 PEERS: Final = (
     "django-redis",
@@ -51,8 +53,9 @@ def write(page: Path, name: str, question: str, tables: str) -> None:
 
 
 def conditions(results: str, introduction: str) -> str:
-    """The date, the versions of the peers in `results`, and the machine unless the page's introduction names it."""
-    parts = [f"on {datetime.datetime.now(datetime.UTC).date()}"]
+    """The date, our version, those of the peers in `results`, and the machine unless the introduction names it."""
+    today = datetime.datetime.now(datetime.UTC).date()
+    parts = [f"on {today} with dref_django {__version__}"]
     cores = f"{os.cpu_count()} cores ({platform.machine()})"
     python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
     machine = f"on {cores}, with {python}, {versions(PACKAGES)}"

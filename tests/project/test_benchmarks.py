@@ -8,6 +8,7 @@ import pytest
 
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.harness import compare, results_page
+from dref_django import __version__
 from tests.support.examples import ROOT
 
 TABLE = "| lock | ratio |\n|---|---|\n| ours | 9.99 |\n"
@@ -44,6 +45,7 @@ def test_run_keeps_the_other_sections_and_the_explanations(copy):
     *kept, measured = text.removesuffix(explanation).splitlines(keepends=True)
     assert "".join(kept) == f"{before}{heading}\n{TABLE}\n"
     assert measured.startswith("Measured by `python -m benchmarks locks` on 20")
+    assert f"with dref_django {__version__}" in measured
 
 
 @pytest.mark.parametrize(("is_duration", "ratio"), [(False, "4.00"), (True, "0.25")])

@@ -23,6 +23,10 @@ jobs:
           python-version: "3.11"
       - name: The tag is the version
         run: grep --fixed-strings --line-regexp "__version__ = \"${GITHUB_REF_NAME#v}\"" dref_django/__init__.py
+      - uses: mamba-org/setup-micromamba@v2 # for the servers, and each Python that the wheel is tested on
+        with:
+          init-shell: none
+      - run: sudo apt-get update && sudo apt-get install --yes libmariadb-dev # to build mysqlclient
       - run: make dist
       - uses: actions/upload-artifact@v4
         with:

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import psutil
 import psycopg
 import pytest
 import redis
@@ -19,7 +20,7 @@ from redis.retry import Retry
 
 from tests.support.children import Child
 from tests.support.patience import FOR_EVER, PATIENCE
-from tests.support.processes import running, wait_until
+from tests.support.processes import freeze, kill_family, running, thaw, wait_until
 from tests.support.proxy import TcpProxy
 from tests.support.raft_node import hosted_node
 from tests.support.servers import PORTS, HasUrl, PostgresServer, RedisCluster, RedisServer, ServerError, own_ports
@@ -362,3 +363,17 @@ class TestTcpProxy:
                         connection.commit()
                     assert lost.is_set()
             assert observer.execute("SELECT count(*) FROM acknowledged").fetchone() == (1,)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, freeze() cannot see whether a process has stopped")
+def test_freeze_waits_until_a_server_can_fork_no_more():
+    command = [sys.executable, Path(__file__).with_name("forking_server.py")]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
+        try:
+            for _ in range(20):
+                server.stdout.readline()
+                freeze(server.pid)
+                assert psutil.Process(server.pid).status() == psutil.STATUS_STOPPED
+                thaw(server.pid)
+        finally:
+            kill_family(server.pid)

@@ -1,0 +1,13 @@
+"""A process that forks one child after the other. Its memory makes each fork slow."""
+
+import os
+import time
+
+if __name__ == "__main__":
+    memory = b"x" * 100_000_000
+    while True:
+        print("forking", flush=True)
+        if os.fork() == 0:
+            time.sleep(0.01)
+            os._exit(0)
+        os.wait()

@@ -7,6 +7,8 @@
 #     docker compose exec dref-example python -m django chat
 #
 # `docker compose down --volumes` removes everything. See docs/operations/raft.md.
+#
+# If you add a service for workers or jobs, give it the replicas' environment and `DREF_NODE_ROLE: client`.
 
 x-example: &example
   build: .

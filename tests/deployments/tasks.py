@@ -19,6 +19,7 @@ from django.contrib.contenttypes.models import ContentType  # noqa: E402
 
 from dref_django import Counter, lock  # noqa: E402
 from tests.support.patience import PATIENCE  # noqa: E402
+from tests.support.processes import wait_until  # noqa: E402
 
 FOLDER: Final = Path(os.environ["DREF_SITE_DIR"], "broker")
 """The broker is a folder, which needs no server."""
@@ -76,6 +77,20 @@ def critical() -> None:
         inside.touch(exist_ok=False)
         ContentType.objects.count()
         inside.unlink()
+        held.check()
+    done.increment()
+
+
+@task
+def hold() -> None:
+    """Holds a lock until the file `finish` exists, and touches the file `renewed` after each renewal."""
+    from tests.deployments import site  # it makes renewals frequent
+
+    with lock("held", ttl=PATIENCE) as held:
+        while not (site.FOLDER / "finish").exists():
+            deadline = held.deadline()
+            wait_until(lambda old=deadline: held.deadline() > old, "a renewal", PATIENCE)
+            (site.FOLDER / "renewed").touch()
         held.check()
     done.increment()
 

@@ -61,6 +61,8 @@ def test_docs_build_in_the_source_archive_with_only_their_extra(tmp_path):
     subprocess.run(["tar", "-xf", archive, "--strip-components=1"], cwd=tmp_path, check=True)
     subprocess.run(["make", "docs", "VENV=.venv"], cwd=tmp_path, check=True)
     assert "dref_django.monitoring.metrics" in (tmp_path / "build/docs/reference/api.html").read_text()
+    (manifest,) = tmp_path.glob("build/docs/_downloads/*/kubernetes.yaml")
+    assert manifest.read_text() == (ROOT / "docs/operations/kubernetes.yaml").read_text()
 
 
 def test_wheel_has_all_sql_and_lua_files(wheel):

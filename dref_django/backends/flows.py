@@ -141,11 +141,11 @@ def is_in_loop() -> bool:
     return asyncio._get_running_loop() is not None
 
 
-def refuse_running_loop() -> None:
+def refuse_running_loop(advice: str = "Await its async version (aget, aset, aupdate ...)") -> None:
     if is_in_loop() and not os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE"):
         raise SynchronousOnlyOperation(
             "This call blocks and cannot be made from inside a running event loop. "
-            "Await its async version (aget, aset, aupdate ...), or wrap it in sync_to_async."
+            f"{advice}, or wrap it in sync_to_async."
         )
 
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from dref_django.backends.flows import Flow, is_in_loop
+from dref_django.backends.flows import Flow, drive, is_in_loop, refuse_running_loop
 from dref_django.core.clock import Duration
 from dref_django.core.commands import Data
 from dref_django.core.hooks.call_chain import blocks
@@ -212,7 +212,11 @@ class ReadableRowRef(BaseRowRef[T]):
         Raises `Unavailable` if the value has to be read while the backend is down.
         """
         value = self._at_hand()
-        return self._run(self._read()) if isinstance(value, Unset) else value
+        if not isinstance(value, Unset):
+            return value
+        executor = self._executor()
+        refuse_running_loop("Await .aloaded() in place of .loaded, load the rows with with_refs()")
+        return drive(executor, self._read())
 
     async def aloaded(self) -> T:
         """The async version of `loaded`."""

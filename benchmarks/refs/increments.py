@@ -21,6 +21,7 @@ def main() -> None:
     from dref_django import Counter
 
     harness.call_costs("Redis, one writer", servers, on_redis(servers), count=300)
+    harness.call_costs("Redis, one reader", servers, reads_on_redis(servers), count=300)
     writers = on_postgres(servers)
     harness.call_costs("PostgreSQL, one writer", servers, writers, count=100)
     harness.call_costs("PostgreSQL, one increment every 15 ms", servers, writers, count=15, pause=0.015)
@@ -55,6 +56,24 @@ def on_redis(servers: harness.Servers) -> dict[str, Callable[[], object]]:
         "the same with ceiling= and ttl=": partial(bounded.increment, ceiling=10**9, ttl=3600),
         "django-redis cache.incr": lambda: cache.incr("plain"),
         "Django's cache.incr": lambda: builtin_cache.incr("plain"),
+    }
+
+
+def reads_on_redis(servers: harness.Servers) -> dict[str, Callable[[], object]]:
+    import redis
+
+    from dref_django import Counter
+
+    client = redis.Redis.from_url(servers.redis)
+    client.set("expiring", 1, ex=3600)
+    lasting = Counter("lasting", using="redis")
+    lasting.set(1)
+    expiring = Counter("expiring", using="redis")
+    expiring.set(1, ttl=3600)
+    return {
+        "redis-py GET": lambda: client.get("expiring"),
+        "dref_django Counter.get": lasting.get,
+        "the same for a value that expires": expiring.get,
     }
 
 

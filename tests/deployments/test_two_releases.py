@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.releases.stores import ROLLING, Shop, ShopError, raft_setting, served, unpack
+from tests.releases.stores import RELEASES, ROLLING, Shop, ShopError, raft_setting, served, unpack
 from tests.support.children import ROOT
 from tests.support.servers import free_port
 
@@ -55,6 +55,16 @@ def test_processes_of_two_releases_share_refs_and_locks(kind, release, earlier, 
                 work_together(taken_back, new, times=10, total=6 * TIMES + 20)
                 if release != WITHOUT_LOGS:
                     share_the_log_and_the_limit(taken_back, new)
+
+
+def test_processes_of_two_releases_share_a_quota_on_redis(tmp_path):
+    previous = unpack(RELEASES[-1], "package", tmp_path / "release")
+    with served("redis", tmp_path, None) as setting, Shop(tmp_path, *setting, tree=previous) as old:
+        with Shop(tmp_path, *setting) as new:
+            assert [worker.ask("use_quota", 1, 300) for worker in (old, new)] == [[1], [2]]
+            for worker in (old, new):
+                worker.begin("use_quota", 200, 300)
+            assert sorted(old.answer() + new.answer()) == list(range(3, 301))
 
 
 def test_three_nodes_are_upgraded_one_by_one(release, earlier, tmp_path):

@@ -4,6 +4,7 @@ import json
 import os
 import sys
 import traceback
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -78,6 +79,15 @@ class Orders:
         for _ in range(times):
             self.hits.increment()
         return self.hits.get()
+
+    def use_quota(self, tries, ceiling):
+        """Returns the totals of the increments that were granted."""
+        quota = dref_django.Counter("quota")
+        granted = []
+        for _ in range(tries):
+            with suppress(dref_django.OutOfBounds):
+                granted.append(quota.increment(ceiling=ceiling, ttl=3600))
+        return granted
 
     def refusals(self):
         from dref_django.backends import get_backend

@@ -1,0 +1,50 @@
+"""Expiring values and scans make the server do no work twice."""
+
+from contextlib import closing
+
+import pytest
+import redis
+
+from dref_django.backends import Params
+from dref_django.backends.redis.backend import RedisBackend
+from dref_django.core.commands import KEEP, Add, Read, Scan, Write
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.servers import RedisServer
+
+
+@pytest.fixture
+def server():
+    """Its statistics count only this test's commands."""
+    with RedisServer(appendonly=False) as server:
+        yield server
+
+
+@pytest.fixture
+def backend(server):
+    with closing(RedisBackend(Params(timeout=PATIENCE, options={"URL": server.url}))) as backend:
+        yield backend
+
+
+def statistics_of(command, backend, server):
+    with redis.Redis.from_url(server.url) as client:
+        client.config_resetstat()
+        backend.execute([command])
+        return client.info("all")
+
+
+@pytest.mark.parametrize("command", [Read("n"), Add("n", 1), Write("n", 7, ttl=KEEP)], ids=["read", "add", "write"])
+def test_value_that_expires_is_looked_up_once(backend, server, command):
+    backend.execute([Write("n", 1, ttl=int(FOR_EVER * 1e6))])
+    assert statistics_of(command, backend, server)["cmdstat_hmget"]["calls"] == 1
+
+
+def test_scan_looks_small_values_up_once(backend, server):
+    backend.execute([Write("a", 1), Write("b", bytes(256))])
+    assert statistics_of(Scan(values=True), backend, server)["cmdstat_hmget"]["calls"] == 2
+
+
+def test_scan_sends_documents_once(backend, server):
+    sizes = [900] * 99 + [2000]
+    backend.execute([Write(f"n{number}", bytes(size)) for number, size in enumerate(sizes)])
+    sent = statistics_of(Scan(values=True, limit=200), backend, server)["total_net_output_bytes"]
+    assert sum(sizes) < sent < 1.3 * sum(sizes)

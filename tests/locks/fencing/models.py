@@ -62,6 +62,14 @@ with isolate_apps("tests.app"):
             part=models.IntegerField(default=1),
             **columns(),
         ),
+        "composite with a foreign key": declare(
+            "Line",
+            FencedModel,
+            pk=models.CompositePrimaryKey("seller_id", "id"),
+            id=models.IntegerField(),
+            seller=models.ForeignKey(Shop, models.DO_NOTHING, default=2, related_name="+"),
+            **columns(),
+        ),
         "hidden": declare(
             "Hidden",
             FencedModel,

@@ -15,7 +15,6 @@ from typing import Final
 import redis
 
 from benchmarks import harness
-from benchmarks.raft.traffic_and_restarts import resident
 
 COUNTERS: Final = 30_000
 CHANGES: Final = 8
@@ -57,7 +56,7 @@ def measure(alias: str, size: Callable[[], int]) -> tuple[str, str]:
 
 def process_size() -> int:
     gc.collect()
-    return resident()
+    return harness.resident()
 
 
 def table_size() -> int:

@@ -1,7 +1,7 @@
 """What the benchmarks share: real servers, a configured Django, fair comparisons, and tables."""
 
 from .measuring import COSTS, Cost, call_costs, compare, cost, costs, function_calls, in_turns, rates, together
-from .processes import ROOT, family_time, processor_time, start
+from .processes import ROOT, family_time, processor_time, resident, start
 from .servers import Servers, configure, set_up
 from .tables import percentiles, table
 
@@ -21,6 +21,7 @@ __all__ = [
     "percentiles",
     "processor_time",
     "rates",
+    "resident",
     "set_up",
     "start",
     "table",

@@ -1,4 +1,4 @@
-"""Starts child processes, and reads the processor time of other processes."""
+"""Starts child processes, and reads the processor time and memory of processes."""
 
 from __future__ import annotations
 
@@ -46,3 +46,8 @@ def family_time(pids: Sequence[int]) -> float:
             total += (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
             total += family_time([int(child) for child in children])
     return total
+
+
+def resident() -> int:
+    """Bytes of memory that this process has."""
+    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

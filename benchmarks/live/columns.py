@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from benchmarks import harness
 from benchmarks.live import websocket_server
-from tests.live.serving import LeanClient, allow_many_files, resident, until
+from tests.live.serving import LeanClient, allow_many_files, until
 
 PAGES: Final = (1000, 10_000)
 SHARED: Final = 20
@@ -74,7 +74,7 @@ def serve(redis: str, postgres: str) -> None:
 
     def answer() -> None:
         for _ in sys.stdin:
-            print(json.dumps([time.process_time(), resident(), rows_read]), flush=True)
+            print(json.dumps([time.process_time(), harness.resident(), rows_read]), flush=True)
         os._exit(0)
 
     connected.wrap_all(count)

@@ -60,8 +60,6 @@ async def _visit_in_turn(application: Any, numbers: Iterator[int]) -> None:
 
 
 async def _measure(application: Any, visits: int) -> list[tuple[str, ...]]:
-    from tests.live.serving import resident
-
     rows: list[tuple[str, ...]] = []
     for step in range(1, STEPS + 1):
         started = time.process_time()
@@ -69,7 +67,7 @@ async def _measure(application: Any, visits: int) -> list[tuple[str, ...]]:
         await asyncio.gather(*(_visit_in_turn(application, numbers) for _ in range(AT_ONCE)))
         each = (time.process_time() - started) / (visits // STEPS)
         gc.collect()
-        memory = f"{resident() / 2**20:.1f}", f"{sys.getallocatedblocks():,}"
+        memory = f"{harness.resident() / 2**20:.1f}", f"{sys.getallocatedblocks():,}"
         rows.append((f"{step * (visits // STEPS):,}", *memory, f"{each * 1000:.1f}"))
         print(*rows[-1], file=sys.stderr)  # a whole run takes minutes
     return rows

@@ -16,7 +16,7 @@ import time
 from typing import Any
 
 from benchmarks import harness
-from tests.live.serving import CLOCK, allow_many_files, resident
+from tests.live.serving import CLOCK, allow_many_files
 
 GROUP = "fanout"
 DREF = {"dref": "as Python comes", "dref-gc": "collecting seldom"}
@@ -83,7 +83,7 @@ def answer() -> None:
     """Each line is a question for the seconds of processor and the bytes of memory; the end of all lines ends it."""
     for _ in sys.stdin:
         usage = resource.getrusage(resource.RUSAGE_SELF)
-        print(json.dumps([usage.ru_utime + usage.ru_stime, resident()]), flush=True)
+        print(json.dumps([usage.ru_utime + usage.ru_stime, harness.resident()]), flush=True)
     os._exit(0)
 
 

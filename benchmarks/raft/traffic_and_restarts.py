@@ -9,13 +9,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
-import os
 import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from benchmarks import harness
@@ -43,10 +41,10 @@ def node(options: str) -> None:
 
     backend = configured(json.loads(options))
     gc.collect()
-    before, began, idle = resident(), time.perf_counter(), time.process_time()
+    before, began, idle = harness.resident(), time.perf_counter(), time.process_time()
     backend.execute([Read("n")], timeout=PATIENCE)
     took, work = time.perf_counter() - began, time.process_time() - idle
-    say({"seconds": took, "work": work, "bytes": resident() - before})
+    say({"seconds": took, "work": work, "bytes": harness.resident() - before})
     for line in sys.stdin:
         kind, count = line.split()
         asyncio.run(fill(backend, kind, int(count)))
@@ -68,11 +66,6 @@ async def fill(backend: RaftBackend, kind: str, count: int) -> None:
 
 def say(answer: object) -> None:
     print(json.dumps(answer), flush=True)
-
-
-def resident() -> int:
-    """Bytes of memory that this process has."""
-    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def configured(options: dict[str, Any]) -> RaftBackend:

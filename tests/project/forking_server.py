@@ -1,6 +1,7 @@
-"""A process that forks one child after the other. Its memory makes each fork slow."""
+"""A process that forks one child after the other, each for the given seconds. Its memory makes each fork slow."""
 
 import os
+import sys
 import time
 
 if __name__ == "__main__":
@@ -8,6 +9,6 @@ if __name__ == "__main__":
     while True:
         print("forking", flush=True)
         if os.fork() == 0:
-            time.sleep(0.01)
+            time.sleep(float(sys.argv[1]))
             os._exit(0)
         os.wait()

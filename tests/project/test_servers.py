@@ -1,6 +1,8 @@
 """The servers and the proxy that other tests stand on do what they say."""
 
 import os
+import select
+import signal
 import socket
 import subprocess
 import sys
@@ -367,7 +369,7 @@ class TestTcpProxy:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, freeze() cannot see whether a process has stopped")
 def test_freeze_waits_until_a_server_can_fork_no_more():
-    command = [sys.executable, Path(__file__).with_name("forking_server.py")]
+    command = [sys.executable, Path(__file__).with_name("forking_server.py"), "0.01"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
         try:
             for _ in range(20):
@@ -377,3 +379,17 @@ def test_freeze_waits_until_a_server_can_fork_no_more():
                 thaw(server.pid)
         finally:
             kill_family(server.pid)
+
+
+@pytest.mark.trial
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, we cannot see whether a process has stopped")
+def test_killed_server_leaves_no_child_that_it_was_forking():
+    command = [sys.executable, Path(__file__).with_name("forking_server.py"), str(PATIENCE)]
+    for _ in range(20):
+        with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as server:
+            try:
+                server.stdout.readline()
+                kill_family(server.pid)
+                assert select.select([server.stdout], [], [], PATIENCE / 2)[0], "a child keeps the pipe open"
+            finally:
+                os.killpg(server.pid, signal.SIGKILL)

@@ -1,9 +1,10 @@
 """Late edits and tables are found, whatever differences their database ignores."""
 
+import psycopg
 import pytest
 
 from tests.fields.site import ModelSite
-from tests.releases.stores import new_database
+from tests.releases.stores import conninfo, new_database
 
 COPY = 'CopyToRefs("Tag", "col", "name")'
 FINISH = 'FinishCopyToRefs("Tag", "col", "name")'
@@ -47,8 +48,16 @@ def site(request, tmp_path, redis_server):
         return
     with new_database(request.getfixturevalue("postgres_server").url) as database:
         site.settings["DATABASES"] = {"default": database}
-        site.run(f"django.db.connection.cursor().execute({ANY_CASE!r})")
         yield site
+
+
+def create_any_case(site):
+    """Creates the collation `any_case` in the site's PostgreSQL database."""
+    with psycopg.connect(conninfo(site.settings["DATABASES"]["default"])) as connection:
+        try:
+            connection.execute(ANY_CASE)
+        except psycopg.errors.FeatureNotSupported:
+            pytest.skip("this server was built without ICU, as conda-forge's PostgreSQL 14 is")
 
 
 def declare(site, field, table="shop_tag"):
@@ -80,6 +89,8 @@ def plan_conversion(site, column, ref="DRefField(default='')", alteration="", la
     indirect=["site"],
 )
 def test_late_edit_reaches_the_ref_though_the_collation_ignores_it(site, column, alteration):
+    if "any_case" in column + alteration:
+        create_any_case(site)
     plan_conversion(site, column, alteration=alteration)
     program = """
         insert("acme", "cafe", "tea", "🍵", "kept"), succeeds("migrate shop 0002")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import tomllib
 
+import yaml
+
 from tests.compatibility import table
 from tests.support.examples import ROOT
 
@@ -23,3 +25,10 @@ def test_first_row_has_the_lowest_versions_that_can_be_installed() -> None:
     assert PROJECT["dependencies"][0].startswith(f"Django>={oldest.django},")
     assert extras["redis"][0].startswith(f"redis>={oldest.redis_py},")
     assert extras["postgres"][0].startswith(f"psycopg[pool]>={oldest.psycopg},")
+
+
+def test_workflow_runs_every_row() -> None:
+    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]
+    assert "oldest" in jobs["ci"]["strategy"]["matrix"]["phase"]
+    later_rows = [f"row={number}" for number in range(2, len(table()) + 1)]
+    assert jobs["compatibility"]["strategy"]["matrix"]["part"] == [*later_rows, "mysql", "engines"]

@@ -33,8 +33,9 @@ def statistics_of(command, backend, server):
 
 
 @pytest.mark.parametrize("command", [Read("n"), Add("n", 1), Write("n", 7, ttl=KEEP)], ids=["read", "add", "write"])
-def test_value_that_expires_is_looked_up_once(backend, server, command):
-    backend.execute([Write("n", 1, ttl=int(FOR_EVER * 1e6))])
+@pytest.mark.parametrize("ttl", [None, int(FOR_EVER * 1e6)])
+def test_value_is_looked_up_once(backend, server, command, ttl):
+    backend.execute([Write("n", 1, ttl=ttl)])
     assert statistics_of(command, backend, server)["cmdstat_hmget"]["calls"] == 1
 
 
@@ -48,3 +49,8 @@ def test_scan_sends_documents_once(backend, server):
     backend.execute([Write(f"n{number}", bytes(size)) for number, size in enumerate(sizes)])
     sent = statistics_of(Scan(values=True, limit=200), backend, server)["total_net_output_bytes"]
     assert sum(sizes) < sent < 1.3 * sum(sizes)
+
+
+def test_scan_of_names_sends_no_values(backend, server):
+    backend.execute([Write("n", bytes(100_000))])
+    assert statistics_of(Scan(), backend, server)["total_net_output_bytes"] < 50_000

@@ -215,7 +215,7 @@ class ReadableRowRef(BaseRowRef[T]):
         if not isinstance(value, Unset):
             return value
         executor = self._executor()
-        refuse_running_loop("Await .aloaded() in place of .loaded, load the rows with with_refs()")
+        refuse_running_loop("Await .aloaded() in place of .loaded, await aprefetch_refs(rows) first")
         return drive(executor, self._read())
 
     async def aloaded(self) -> T:

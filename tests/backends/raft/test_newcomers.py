@@ -249,6 +249,7 @@ class TestUnknownPrograms:
         late = start(free_port(), [port], program=SCRIPT)
         assert voters(site, members=2) == 1
         assert "set ROLE to 'voter'" in caplog.text
+        assert "DREF_NODE_ROLE=client" in caplog.text
         with monkeypatch.context() as patch:
             patch.setattr(joining.conf, "is_test_run", lambda: False)
             patch.setattr(joining.backends, "get_backend", lambda alias: late)

@@ -7,6 +7,7 @@ from dref_django import LockLost, fence
 from dref_django.locks.claims import MOST_KEYS
 from tests.support.effort import THOROUGH
 
+from .models import Shop
 from .writes import FORMER, INSIDE, KEY, NEWER, OLDER, Subject
 
 pytestmark = [pytest.mark.django_db(databases=["default", "pg"]), pytest.mark.mysql]
@@ -32,6 +33,17 @@ def filled(kind, alias, count):
     return subject
 
 
+def analyze(model, alias):
+    """Updates PostgreSQL's statistics of the model's tables.
+
+    Autovacuum sees none of a test's rows. With its statistics, even Django's own write takes quadratic time.
+    """
+    if connections[alias].vendor == "postgresql":
+        with connections[alias].cursor() as cursor:
+            for table in (Shop, model, *model._meta.parents):
+                cursor.execute(f"ANALYZE {table._meta.db_table}")
+
+
 @pytest.fixture
 def server_side_binding(alias, monkeypatch):
     """Makes a connection to PostgreSQL work as that option of `DATABASES` does."""
@@ -51,6 +63,7 @@ def test_rightful_holder_writes_all_rows(alias, kind, count):
     if count == "many":
         count = many_rows(alias)
     subject = filled(kind, alias, count)
+    analyze(subject.model, alias)
     changed = {"extra": "done"} if kind == "child" else {"note": "done"}
     with fence(NEWER):
         assert subject.joined.update(**changed) == count

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from contextlib import contextmanager
 from dataclasses import replace
@@ -12,9 +13,11 @@ from django.core import checks
 from dref_django import backends
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
+from dref_django.backends.raft.client.host_connection import HostConnection, NoHost
 from dref_django.backends.raft.cluster import diagnosis, inspection
 from dref_django.backends.raft.cluster.membership import Situation
 from dref_django.backends.raft.node.node import Node
+from dref_django.backends.raft.options import ConfiguredRole
 from dref_django.core.commands import Add
 from dref_django.management.dref import self_test
 from dref_django.monitoring import health
@@ -103,6 +106,26 @@ def test_folder_of_a_member_that_is_started_alone_is_shown(nodes):
         shown = dref("cluster", "--json")
     assert shown.records[0]["node"] == own
     assert "dref cluster recover" in shown.err
+
+
+def test_member_that_is_down_is_not_called_outdated(nodes):
+    leader = nodes.status()["node"]
+    stop(nodes, next(number for node, number in nodes.numbers().items() if node != leader))
+    wait_until(lambda: len(nodes.status()["known_versions"]) == 1, "the node to be missed", PATIENCE)
+    assert nodes.status()["version"] == 1
+    with tools_on(next(iter(nodes.backends.values()))):
+        shown = dref("cluster")
+    assert shown.code == 0
+    assert "Upgrade" not in shown.out
+
+
+async def test_client_names_the_node_whose_connection_is_lost(nodes):
+    host = nodes.backends[0]
+    place = host.options.nodes[0]
+    connection = await HostConnection.open(replace(host.options, role=ConfiguredRole.CLIENT, nodes=(place,)))
+    await asyncio.to_thread(stop, nodes, 0)
+    with pytest.raises(NoHost, match=f"the connection to {place} is lost"):
+        await connection.run()
 
 
 def test_log_of_a_later_term_is_more_complete_than_a_longer_one(monkeypatch):

@@ -137,6 +137,15 @@ def test_raw_condition_may_name_a_column_of_the_parent(alias):
         assert rows.delete()[0] == 2
 
 
+@pytest.mark.parametrize("kind", ["composite", "composite with a foreign key"])
+def test_selected_column_may_have_the_name_of_a_part_of_the_key(kind, alias):
+    subject = prepared(kind, alias)
+    rows = subject.joined.extra(select={"id": "99"})
+    with fence(NEWER):
+        assert rows.update(note="changed") == 1
+    assert subject.model.objects.using(alias).get(id=99).fence_token == OLDER
+
+
 def test_other_base_classes_of_a_queryset_keep_their_own_rules(alias):
     class OwnRules(models.QuerySet):
         def all(self):

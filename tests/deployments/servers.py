@@ -158,6 +158,9 @@ class WebServer(SiteProcess):
             assert response.status == 200, f"{path}: {response.status}\n{body[:500]}\n{self.log_tail(60)}"
             found: dict[str, Any] = json.loads(body)
             return found
+        except TimeoutError as error:
+            error.add_note(f"{path} got no answer. The server's log:\n{self.log_tail(60)}")
+            raise
         finally:
             connection.close()
 

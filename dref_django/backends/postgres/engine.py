@@ -27,11 +27,12 @@ NOT_LIBPQ: Final = ("context", "cursor_factory", "prepare_threshold", "autocommi
 """Parameters that an engine passes to psycopg's connection or to its pool, not to libpq."""
 
 _thread = threading.local()
+"""Has the set of this thread's greenlets that are connecting. They share it if gevent patches after this import."""
 
 
 def is_connecting() -> bool:
     """Whether this thread is inside Django's code or signal receivers that open a connection for dref_django."""
-    return getattr(_thread, "is_connecting", False)
+    return threading.get_ident() in getattr(_thread, "connecting", ())
 
 
 class _ForDjango(Connection):
@@ -126,6 +127,8 @@ def _connect_in_place_of_alias(wrapper: Any) -> None:
     `connection_created`, such as that of django.contrib.postgres, expect it there."""
     loop, is_nested = asyncio._get_running_loop(), is_connecting()
     before: Any = None
+    caller = threading.get_ident()
+    connecting: set[int] = vars(_thread).setdefault("connecting", set())
 
     def restore() -> None:
         if asyncio._get_running_loop() is None:
@@ -134,14 +137,15 @@ def _connect_in_place_of_alias(wrapper: Any) -> None:
             elif _existing(wrapper.alias) is wrapper:
                 del db.connections[wrapper.alias]
         asyncio._set_running_loop(loop)
-        _thread.is_connecting = is_nested
+        if not is_nested:
+            connecting.discard(caller)
 
     try:
         try:
             asyncio._set_running_loop(None)  # Django refuses to block a loop, but the caller has chosen to
             before = _existing(wrapper.alias)
             db.connections[wrapper.alias] = wrapper
-            _thread.is_connecting = True
+            connecting.add(caller)
             if is_nested:  # a receiver uses a ref: another signal would call it again, without end
                 wrapper.connection = wrapper.get_new_connection(wrapper.get_connection_params())
                 wrapper.set_autocommit(True)

@@ -32,6 +32,7 @@ def test_only_pods_with_a_volume_vote():
 def test_pods_find_each_other_before_they_are_ready():
     options, service = options_of(WEB), OBJECTS["Service"]
     assert options.services == (f"{service['metadata']['name']}:{DEFAULT_PORT}",)
+    assert {"containerPort": DEFAULT_PORT} in WEB["ports"]
     assert (service["spec"]["clusterIP"], service["spec"]["publishNotReadyAddresses"]) == ("None", True)
     assert (NODES["serviceName"], NODES["podManagementPolicy"]) == (service["metadata"]["name"], "Parallel")
     assert NODES["replicas"] == options.bootstrap_expect == FLOOR

@@ -1,16 +1,18 @@
-"""pyproject.toml promises what the table in docs/reference/versions.md tests."""
+"""pyproject.toml and docs/reference/versions.md name the versions that the tests run on."""
 
 from __future__ import annotations
 
 import re
 import tomllib
 
+import pytest
 import yaml
 
-from tests.compatibility import table
+from tests.compatibility import OLDEST_MYSQL, table
 from tests.support.examples import ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PAGE = (ROOT / "docs/reference/versions.md").read_text()
 
 
 def test_classifiers_name_the_versions_that_are_tested() -> None:
@@ -32,3 +34,22 @@ def test_workflow_runs_every_row() -> None:
     assert "oldest" in jobs["ci"]["strategy"]["matrix"]["phase"]
     later_rows = [f"row={number}" for number in range(2, len(table()) + 1)]
     assert jobs["compatibility"]["strategy"]["matrix"]["part"] == [*later_rows, "mysql", "engines"]
+
+
+def test_page_names_the_oldest_mysql_that_is_tested():
+    assert re.findall(r"on MySQL\s(\d+\.\d+)", PAGE) == [OLDEST_MYSQL]
+
+
+@pytest.mark.parametrize(
+    ("name", "package"),
+    [
+        ("mysqlclient", "mysqlclient"),
+        ("PyMySQL", "pymysql"),
+        ("Connector/Python", "mysql-connector-python"),
+        ("django-db-connection-pool", "django-db-connection-pool"),
+        ("django-mysql", "django-mysql"),
+    ],
+)
+def test_page_names_the_pinned_version_of_a_package_for_mysql(name, package):
+    (version,) = re.findall(rf"{name}\s(\d+\.\d+)", PAGE)
+    assert f"\n{package}=={version}." in (ROOT / ".ci/constraints.txt").read_text()

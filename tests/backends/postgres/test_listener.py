@@ -10,7 +10,7 @@ from dref_django.core import event_loop
 from dref_django.core.commands import Status
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit
-from tests.backends.postgres.leases import Losses, take
+from tests.backends.postgres.leases import Losses, sessions_with, take
 from tests.support.listening import Listening
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -63,6 +63,18 @@ async def test_closing_ends_the_session_at_once_or_after_the_running_query(backe
         assert event_loop.submit(close()).result(PATIENCE)
         await listening.ups(2)
     assert "will be restarted" not in caplog.text
+
+
+def test_lock_does_not_wait_for_the_heartbeat_of_a_silently_dropped_connection(through, backend, database):
+    losses = Losses(backend)
+    take(backend, "a")
+    (session,) = sessions_with(database, backend.listener.number)
+    assert through.isolate(b"pg_is_in_recovery") == 1
+    event_loop.submit(backend.listener._ping())
+    wait_until(lambda: through.robbed, "the heartbeat to be swallowed", PATIENCE)
+    database.sql("SELECT pg_terminate_backend(%s, 60000)", session)
+    assert take(backend, "b").status is Status.APPLIED
+    assert losses.told.wait(PATIENCE)
 
 
 def test_slow_reply_ends_no_lock_before_the_next_heartbeat_is_due(backend, monkeypatch):

@@ -256,3 +256,16 @@ async def test_site_goes_on_while_a_shard_is_added_and_another_is_killed(setting
             await counting
         for node, held in site.held.items():
             await site.locks[node].arelease(held)  # raises if the lease was lost
+
+
+def test_thawed_process_reads_its_copies_on_the_other_shards(cluster, shard, backend, freezer, monkeypatch):
+    lost, kept = (Counter(name_on(node, backend, "n")) for node in (shard, cluster.nodes[2]))
+    lost.set(1)
+    assert (lost.peek(), kept.peek()) == (1, 0)
+    monkeypatch.setattr(get_hub(backend), "notice", lambda notices: None)
+    backend.execute([Add(kept.name, 5)])
+    shard.pause()
+    freezer.freeze()
+    with time_limit(backend, 0.2):
+        assert lost.peek() == 1
+    assert kept.peek() == 5

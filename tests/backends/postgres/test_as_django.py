@@ -2,7 +2,9 @@
 
 import asyncio
 import secrets
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
@@ -13,7 +15,7 @@ from django.db.backends.signals import connection_created
 
 from dref_django import Counter, lock
 from dref_django.backends.base import Params
-from dref_django.backends.postgres import PostgresBackend
+from dref_django.backends.postgres import PostgresBackend, pool
 from dref_django.backends.postgres.address import Address
 from dref_django.core import event_loop
 from dref_django.core.commands import Add, Read
@@ -27,7 +29,7 @@ from tests.backends.postgres.engines.lending.base import IDLE
 from tests.settings import postgres_alias
 from tests.support.dead_server import DEAD_PORT
 from tests.support.kinds import installed
-from tests.support.patience import PATIENCE
+from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
 from tests.support.servers import PostgresServer
@@ -208,6 +210,28 @@ def test_connection_that_no_receiver_has_set_up_is_used_only_by_the_receiver(mak
             first = backend.pool.take(deadline)
         assert backend.pool.execute("SHOW application_name", (), deadline, reserve=1) == [("ready",)]
         backend.pool.give(first)
+
+
+def test_receivers_of_a_cold_pool_do_not_wait_for_each_other(make_site, monkeypatch):
+    """They are slow, so the pool has opened a connection for each caller."""
+    site = make_site(Setup())
+    places = []
+    together = threading.Barrier(3, lambda: monkeypatch.setattr(pool, "SILENT", FOR_EVER))
+    first_receivers = threading.Semaphore(3)
+
+    def set_up(**_):
+        if first_receivers.acquire(blocking=False):
+            together.wait(PATIENCE)
+            backend.execute([Read("n")])
+            places.append(len(backend.pool._places))
+
+    monkeypatch.setattr(pool, "SILENT", 0)
+    monkeypatch.setattr(pool.PostgresPool, "_note_shortage", lambda *_: None)
+    with closing(site.backend(POOL_SIZE=3)) as backend, receiving(set_up), ThreadPoolExecutor(3) as threads:
+        replies = threads.map(backend.execute, [[Read("n")]] * 3)
+        assert [reply.data for (reply,) in replies] == [None] * 3
+    assert len(places) == 3
+    assert max(places) <= 4
 
 
 def test_receiver_may_peek_while_the_listener_connects(make_site, monkeypatch):

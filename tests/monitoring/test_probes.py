@@ -42,3 +42,17 @@ def test_the_metrics_count_the_findings_of_each_probe(monkeypatch):
     finally:
         metrics.disable()
     assert {each.labels["probe"]: each.value for each in family.samples} == {"down": 0, first.name: 0, second.name: 2}
+
+
+def test_probe_without_an_answer_gives_no_advice_but_counts_in_the_metrics(monkeypatch):
+    def fail(backend, timeout):
+        raise Unavailable("no reply")
+
+    monkeypatch.setattr(probes, "PROBES", (probes.Probe("silent", probes.State.LATE, "dref.W076", fail, "Restore."),))
+    assert [finding.probe.hint for finding in health.check().findings] == [""]
+    registry = CollectorRegistry()
+    metrics.enable(registry)
+    try:
+        assert registry.get_sample_value("dref_problems", {"alias": "default", "probe": "silent"}) == 1
+    finally:
+        metrics.disable()

@@ -3,7 +3,7 @@
 - `DRefError`: the root; catch it to catch everything below.
 - `Conflict`: another writer was first. Nothing was changed; read again and retry.
 - `OutcomeUnknown`: it cannot be proven whether the mutation was applied, usually because the reply was lost.
-- `Unavailable`: the backend cannot be reached in time; the operation was *not* applied.
+- `Unavailable`: the backend cannot be reached in time, or refuses; the operation was *not* applied.
 - `Unsupported`: a kind of `Unavailable`: the backend cannot do this until somebody migrates or upgrades it.
 - `LockTimeout`: the lock was not free within `timeout` seconds (also a `TimeoutError`).
 - `LockLost`: the lock was held once and is no longer proven to be.
@@ -38,7 +38,12 @@ class OutcomeUnknown(DRefError):
 
 
 class Unavailable(DRefError):
-    """The operation failed, usually because the backend couldn't be reached within `TIMEOUT`. Nothing was changed."""
+    """The operation failed, usually because the backend couldn't be reached within `TIMEOUT`. Nothing was changed.
+
+    There are two exceptions. Redis can apply a change in part if its user lacks a required permission
+    (docs/operations/redis.md#permissions). A lock can stay taken while PostgreSQL's synchronous standby is down
+    (docs/operations/postgres.md#locks-when-the-server-restarts).
+    """
 
 
 class Unsupported(Unavailable):

@@ -11,8 +11,8 @@ from rest_framework import serializers
 
 from dref_django import Unavailable
 from dref_django.core.commands import Add
-from dref_django.fields import batched_reads
 from dref_django.fields.admin import DRefAdminMixin
+from dref_django.fields.reading import batched_reads
 from dref_django.rollouts.testing import override_flag
 from dref_django.streams import downtime
 from dref_django.streams.hub import get_hub

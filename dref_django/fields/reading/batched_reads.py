@@ -24,17 +24,17 @@ from dref_django.core.concurrency.drivers import run
 from dref_django.core.hooks.methods import unwrapped
 from dref_django.core.process.lifecycle import same_process
 from dref_django.exceptions import DRefError, InvalidName, Unavailable
+from dref_django.fields import tenants
+from dref_django.fields.names import has_schemas
+from dref_django.fields.row_state import CACHE, Key, key_of
 from dref_django.locks.handle import last_grant
 from dref_django.refs import unit_of_work
 from dref_django.refs.base import LONGEST_BLOCK
 from dref_django.streams.hub import get_hub
 
-from . import tenants
-from .names import has_schemas
-from .row_state import CACHE, Key, key_of
-
 if TYPE_CHECKING:
-    from .definitions import DRefField
+    from dref_django.fields.definitions import DRefField
+
     from .increment_results import Sum
 
 MAX_ROWS: Final = 250

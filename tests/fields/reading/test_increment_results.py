@@ -13,13 +13,13 @@ from django.forms import modelform_factory
 from dref_django import CounterOverflow, lock, transaction
 from dref_django.backends import get_backend
 from dref_django.core.commands import INT_MAX, Add
-from dref_django.fields import batched_reads
+from dref_django.fields.reading import batched_reads
 from dref_django.locks.handle import unreleased
 from dref_django.streams import recent
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock, isolate
 from tests.fields.counted import sent
-from tests.fields.lone_rows import change_elsewhere, release, show
+from tests.fields.reading.lone_rows import change_elsewhere, release, show
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -106,7 +106,7 @@ def test_sum_of_zero_is_shown(counted):
 
 
 def test_sum_is_shown_if_the_counter_is_no_longer_watched(row, monkeypatch):
-    monkeypatch.setattr("dref_django.fields.lone_rows.MAX_AGE", 0)
+    monkeypatch.setattr("dref_django.fields.reading.lone_rows.MAX_AGE", 0)
     release(get_backend(), row)
     row.views.increment()
     with sent(get_backend()) as batches:

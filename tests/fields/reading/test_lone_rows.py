@@ -9,13 +9,13 @@ from django.core.cache import cache
 
 from dref_django import lock, transaction
 from dref_django.backends.postgres import PostgresBackend
-from dref_django.fields import batched_reads, lone_rows
+from dref_django.fields.reading import batched_reads, lone_rows
 from dref_django.rollouts.testing import override_flag
 from dref_django.streams import near_cache, recent, shown
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock, isolate
 from tests.fields.counted import sent
-from tests.fields.lone_rows import change_elsewhere, is_watched, release, show
+from tests.fields.reading.lone_rows import change_elsewhere, is_watched, release, show
 from tests.fields.shop.models import Article, Page
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE

@@ -16,7 +16,8 @@ from django.test.utils import isolate_apps
 from dref_django import Counter, Flag, InvalidValue, Unavailable, join_transaction, lock, transaction
 from dref_django.backends import get_backend
 from dref_django.core.commands import Write
-from dref_django.fields import DRefCounterField, batched_reads
+from dref_django.fields import DRefCounterField
+from dref_django.fields.reading import batched_reads
 from dref_django.streams import recent
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock, isolate

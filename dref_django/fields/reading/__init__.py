@@ -1,0 +1,1 @@
+"""Where a row gets the value of a ref field. Begin with `row_values.py`."""

@@ -1,6 +1,6 @@
 """With django-tenants, the manual's migration from a ref field to a column gives each tenant its own values."""
 
-from tests.fields.removal import convert_by_the_page
+from tests.fields.conversions.removal import convert_by_the_page
 from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 

@@ -8,7 +8,7 @@ from django.core.management import CommandError
 
 from dref_django.backends.identity import comparison, damage, guard
 from dref_django.core.commands import MUTATIONS, Delete, Write
-from dref_django.fields.dropped_mirror import save_ahead
+from dref_django.fields.conversions.dropped_mirror import save_ahead
 from dref_django.fields.mirror import comparison as columns_comparison
 from dref_django.fields.mirror import markers
 from dref_django.fields.mirror.changes import ChangedNames

@@ -14,11 +14,10 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.operations.base import Operation
 
 from dref_django.core.hooks.migration_steps import runs_own_code
-
-from .mirror.columns import pages
-from .names import Label
-from .operations import Destination
-from .renames.history import all_operations
+from dref_django.fields.mirror.columns import pages
+from dref_django.fields.names import Label
+from dref_django.fields.operations import Destination
+from dref_django.fields.renames.history import all_operations
 
 
 def may_change_data(operation: Operation) -> bool:

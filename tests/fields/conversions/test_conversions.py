@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fields.conversion_steps import TOOLS
+from tests.fields.conversions.conversion_steps import TOOLS
 from tests.fields.site import ModelSite
 from tests.support.on_mysql import is_on_mysql
 

@@ -6,8 +6,8 @@ import textwrap
 
 import pytest
 
-from tests.fields.conversion_steps import COLUMN, COPY, DROP, FINISH, REF
-from tests.fields.removal import add_the_pages_function, convert_by_the_page
+from tests.fields.conversions.conversion_steps import COLUMN, COPY, DROP, FINISH, REF
+from tests.fields.conversions.removal import add_the_pages_function, convert_by_the_page
 from tests.fields.site import ModelSite
 from tests.releases.stores import new_database
 from tests.support.patience import PATIENCE

@@ -17,12 +17,11 @@ from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity.comparison import find_loss
 from dref_django.core.commands import ABSENT, Status, Write
 from dref_django.core.names import GROUP_SEPARATOR
-
-from .databases.ownership import ADVICE, Ownership
-from .definitions import DRefField
-from .mirror.columns import Columns
-from .mirror.comparison import Comparison, MirrorSource, Pair
-from .operations import Destination
+from dref_django.fields.databases.ownership import ADVICE, Ownership
+from dref_django.fields.definitions import DRefField
+from dref_django.fields.mirror.columns import Columns
+from dref_django.fields.mirror.comparison import Comparison, MirrorSource, Pair
+from dref_django.fields.operations import Destination
 
 SHOWN: Final = 20
 

@@ -27,17 +27,17 @@ from dref_django.backends.identity import damage, store_id
 from dref_django.backends.identity.comparison import find_loss
 from dref_django.core.hooks.migration_steps import Plan, Step, append_step, runs_own_code
 from dref_django.core.tables import has_table
+from dref_django.fields.definitions import DRefField
+from dref_django.fields.mirror.columns import pages
+from dref_django.fields.mirror.comparison import falls_short
+from dref_django.fields.names import Label
+from dref_django.fields.operations import COPIED, CopyToRefs, Destination, FinishCopyToRefs, late_changes
+from dref_django.fields.registry import ref_field
+from dref_django.fields.renames.history import FieldHistory, Rename, all_operations
 
 from . import reversal
-from .definitions import DRefField
 from .dropped_mirror import find_ahead, save_ahead
-from .mirror.columns import pages
-from .mirror.comparison import falls_short
-from .names import Label
 from .old_columns import all_rows, column_names, require_backend
-from .operations import COPIED, CopyToRefs, Destination, FinishCopyToRefs, late_changes
-from .registry import ref_field
-from .renames.history import FieldHistory, Rename, all_operations
 
 
 class GuardOperation(Step):

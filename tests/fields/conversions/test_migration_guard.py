@@ -7,7 +7,7 @@ from django.db import migrations
 from django.db.migrations.state import ModelState, ProjectState
 
 from dref_django.fields.operations import CopyToRefs
-from tests.fields.conversion_steps import COLUMN, COPY, DROP, FINISH, REF, TOOLS
+from tests.fields.conversions.conversion_steps import COLUMN, COPY, DROP, FINISH, REF, TOOLS
 from tests.fields.shop.models import Magazine
 from tests.fields.site import ModelSite
 

@@ -12,9 +12,8 @@ from django.db.models.functions import Cast, Collate
 
 from dref_django.backends import settings as conf
 from dref_django.core.tables import has_table
-
-from .definitions import DRefField
-from .mirror.columns import pages
+from dref_django.fields.definitions import DRefField
+from dref_django.fields.mirror.columns import pages
 
 _EXACT_TEXT: Final[dict[str, Callable[[Cast], models.Func]]] = {
     "postgresql": partial(Collate, collation="C"),

@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 from bs4 import BeautifulSoup
 from django.core.management import call_command
+from django.template import Context, Template
 from django.test import TestCase
 from django.urls import reverse
 from django.utils import timezone
@@ -213,3 +214,12 @@ class TestAnotherPageBeginsAtTheDefaults:
             story.get_parent().copy_for_translation(french)
         editor.submit(reverse("simple_translation:submit_page_translation", args=[story.pk]), locales=french.pk)
         assert self.assert_apart(editor, story).locale == french
+
+
+@pytest.mark.parametrize("is_preview", [False, True])
+def test_live_tag_in_wagtails_cache_tag_gets_a_token_only_in_a_preview(rf, settings, is_preview):
+    settings.DREF_POLICY = "dref_django.live.policy.AsRendered"
+    request = rf.get("/")
+    request.is_preview = is_preview
+    source = "{% load dref wagtail_cache %}{% wagtailcache 0 sidebar %}{% dref 'visits' %}{% endwagtailcache %}"
+    assert ("data-right" in Template(source).render(Context({"request": request}))) is is_preview

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, DataError
+from django.db.models import QuerySet
 
 T = TypeVar("T")
 
@@ -19,20 +20,23 @@ _MYSQL_BAD_TEXT: Final = (1267, 1270, 1271, 3854, 3988)
 """MySQL's error numbers for a string that the column's character set cannot hold."""
 
 
-def look_up(query: Callable[[list[Any]], Iterable[T]], keys: Iterable[Any]) -> tuple[list[T], list[Any]]:
-    """Returns what `query(keys)` finds, and the keys that it had to leave out because they make the query fail."""
+def look_up(
+    rows: QuerySet[Any], query: Callable[[list[Any]], Iterable[T]], keys: Iterable[Any]
+) -> tuple[list[T], dict[Any, Exception]]:
+    """Returns what `query(keys)` finds in `rows`, and the keys that make it fail, each with its error."""
     keys = list(keys)
     try:
-        return list(query(keys)), []
+        return list(query(keys)), {}
     except (*_BAD_VALUE, DatabaseError) as error:
         if not keys or not _blames_a_value(error):
             raise
-    if len(keys) == 1:
-        return [], keys
+        rows.exists()  # raises if no key is to blame, but a row-level policy, for example
+        if len(keys) == 1:
+            return [], {keys[0]: error}
     middle = len(keys) // 2
-    found, rejected = look_up(query, keys[:middle])
-    more_found, more_rejected = look_up(query, keys[middle:])
-    return found + more_found, rejected + more_rejected
+    found, rejected = look_up(rows, query, keys[:middle])
+    more_found, more_rejected = look_up(rows, query, keys[middle:])
+    return found + more_found, rejected | more_rejected
 
 
 def _blames_a_value(error: Exception) -> bool:

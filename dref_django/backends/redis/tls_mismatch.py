@@ -17,7 +17,8 @@ def tls_mismatch(server: Server) -> str:
     """Returns advice if the server answers in the way that is not configured, else "". It sends no credentials."""
     if server.path is not None or server.sentinels:
         return ""
-    with suppress(OSError), socket.create_connection(server.address, WAIT) as connection:
+    # A malformed host name raises a ValueError.
+    with suppress(OSError, ValueError), socket.create_connection(server.address, WAIT) as connection:
         if server.tls:
             connection.sendall(b"PING\r\n")
             if connection.recv(1) in (b"+", b"-"):

@@ -206,6 +206,11 @@ def test_check_names_a_server_without_tls(server, operator, monkeypatch):
         assert "does not use TLS" in backend.check()[-1].hint
 
 
+def test_check_still_reports_a_malformed_host():
+    with closing(RedisBackend(Params(options={"URL": "redis://..:6379/0"}))) as backend:
+        assert backend.check()[-1].id == "dref.E020"
+
+
 async def test_check_names_a_server_with_tls(monkeypatch):
     monkeypatch.setattr("dref_django.backends.redis.tls_mismatch.WAIT", PATIENCE)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

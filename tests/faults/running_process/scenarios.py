@@ -1,13 +1,6 @@
-"""Shows that faults and load don't make a running process count as frozen: `python -m tests.faults.running_process`.
+"""Faults during which a process keeps running, and what it observes meanwhile."""
 
-It needs real time and a machine that is otherwise idle, so it is not a test. It exits with 1 if a process counted as
-frozen, or if a `peek()` waited for the backend.
-"""
-
-import argparse
-import multiprocessing
 import os
-import sys
 import tempfile
 import time
 from contextlib import contextmanager
@@ -27,8 +20,6 @@ from dref_django.streams.rereads import Rereads
 from tests.backends.raft.clusters import Cluster
 from tests.support.kinds import installed
 from tests.support.servers import RedisCluster, RedisServer
-
-SPAWN = multiprocessing.get_context("spawn")
 
 
 def on_redis(url):
@@ -110,30 +101,3 @@ def observe(scenario, seconds, pause=0.001):
             if pause:
                 time.sleep(pause)
     return frozen, len(reads), longest
-
-
-def report(label, arguments):
-    """Runs one process for each set of arguments. Returns whether all of them kept running."""
-    with SPAWN.Pool(len(arguments)) as pool:
-        frozen, reads, longest = zip(*pool.starmap(observe, arguments, chunksize=1), strict=True)
-        pool.close()
-        pool.join()
-    print(f"{label}: {sum(frozen)} freezes, {sum(reads)} waits, at most {max(longest) * 1000:.0f} ms for 100 calls")
-    return not any(frozen + reads)
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=45)
-    parser.add_argument("--workers", type=int, default=32)
-    given = parser.parse_args()
-    faults = (dead_shard, election, replaced_store, many_names)
-    results = [report(fault.__name__, [(fault, given.seconds)]) for fault in faults]
-    with RedisServer(appendonly=False) as server:
-        worker = (partial(busy_worker, server.url), given.seconds, 0)
-        results.append(report(f"{given.workers} busy workers", [worker] * given.workers))
-    sys.exit(not all(results))
-
-
-if __name__ == "__main__":
-    main()

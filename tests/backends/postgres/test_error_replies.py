@@ -90,7 +90,8 @@ def test_refusal_is_named_and_changes_nothing(database, role, site, call, refusa
 def test_check_names_missing_grants(database, role, site, sql):  # noqa: F811
     database.sql(sql.format(role=role))
     (message,) = site.check()
-    assert (message.id, "GRANT SELECT" in message.hint, "EXECUTE" in message.hint) == ("dref.E032", True, True)
+    assert message.id == "dref.E032"
+    assert [word for word in ("GRANT SELECT", "dref_django_store", "EXECUTE") if word not in message.hint] == []
 
 
 def test_check_advises_no_grant_for_a_catalog_that_is_hidden(database, role, site):  # noqa: F811

@@ -165,6 +165,11 @@ def test_denial_inside_a_script_makes_no_promise(server, operator, call):
     assert UNCHANGED not in str(raised.value)
 
 
+def test_check_names_the_permissions_if_info_is_denied(server, operator):
+    with site(server.port) as backend, denied("-info", operator):
+        assert "ACL SETUSER <name> ~{dref:* " in backend.check()[-1].hint
+
+
 def test_doctor_advises_no_restore_when_it_cannot_read(server, operator):
     with site(server.port), denied("-@scripting", operator):
         done = dref("doctor")

@@ -179,7 +179,7 @@ def test_doctor_advises_no_restore_when_it_cannot_read(server, operator):
 
 @pytest.mark.trial
 def test_cluster_that_is_down_is_named(call):
-    with RedisClusterNode(appendonly=False, extra=["--user", "site", *RULES[1:]]) as node:
+    with RedisClusterNode(appendonly=False, extra=["--user", "site", *RULES[1:], "+cluster|slots"]) as node:
         with redis.Redis.from_url(node.url) as operator:
             operator.execute_command("CLUSTER", "ADDSLOTS", *range(16_383))
         with site(node.port, CLUSTER=True):

@@ -10,8 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError, DataError
+from django.db import DatabaseError, DataError, connections
 from django.db.models import QuerySet
+
+from dref_django.core.process.fork_delays import delaying_forks
 
 T = TypeVar("T")
 
@@ -24,18 +26,26 @@ def look_up(
     rows: QuerySet[Any], query: Callable[[list[Any]], Iterable[T]], keys: Iterable[Any]
 ) -> tuple[list[T], dict[Any, Exception]]:
     """Returns what `query(keys)` finds in `rows`, and the keys that make it fail, each with its error."""
-    keys = list(keys)
+    found, rejected = _split_on_failure(query, list(keys))
+    if rejected:
+        with delaying_forks(connections[rows.db]):
+            rows.exists()  # raises if no key is to blame, but a row-level policy, for example
+    return found, rejected
+
+
+def _split_on_failure(
+    query: Callable[[list[Any]], Iterable[T]], keys: list[Any]
+) -> tuple[list[T], dict[Any, Exception]]:
     try:
         return list(query(keys)), {}
     except (*_BAD_VALUE, DatabaseError) as error:
         if not keys or not _blames_a_value(error):
             raise
-        rows.exists()  # raises if no key is to blame, but a row-level policy, for example
         if len(keys) == 1:
             return [], {keys[0]: error}
     middle = len(keys) // 2
-    found, rejected = look_up(rows, query, keys[:middle])
-    more_found, more_rejected = look_up(rows, query, keys[middle:])
+    found, rejected = _split_on_failure(query, keys[:middle])
+    more_found, more_rejected = _split_on_failure(query, keys[middle:])
     return found + more_found, rejected | more_rejected
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -119,10 +119,21 @@ class TestEndsLater:
             assert enter(guard) == "entered"
 
     def test_exit_stack_that_another_thread_closes(self, later):
-        stack = ExitStack()
-        stack.enter_context(lock("a"))
-        later(stack.close)
-        assert enter(lock("a", timeout=None)) == "entered"
+        with ExitStack() as stack:
+            stack.enter_context(lock("a"))
+            later(stack.close)
+            assert enter(lock("a", timeout=None)) == "entered"
+
+    async def test_async_exit_stack_that_another_task_closes(self, checks):
+        async def close_later(stack):
+            await asyncio.to_thread(checks)
+            await stack.aclose()
+
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(lock("a"))
+            closing = asyncio.create_task(close_later(stack))
+            assert await aenter(lock("a", timeout=None)) == "entered"
+            await closing
 
     def test_generator_that_another_thread_closes(self, later):
         def rows():

@@ -26,27 +26,28 @@ def look_up(
     rows: QuerySet[Any], query: Callable[[list[Any]], Iterable[T]], keys: Iterable[Any]
 ) -> tuple[list[T], dict[Any, Exception]]:
     """Returns what `query(keys)` finds in `rows`, and the keys that make it fail, each with its error."""
-    found, rejected = _split_on_failure(query, list(keys))
-    if rejected:
-        with delaying_forks(connections[rows.db]):
-            rows.exists()  # raises if no key is to blame, but a row-level policy, for example
-    return found, rejected
-
-
-def _split_on_failure(
-    query: Callable[[list[Any]], Iterable[T]], keys: list[Any]
-) -> tuple[list[T], dict[Any, Exception]]:
+    keys = list(keys)
     try:
         return list(query(keys)), {}
     except (*_BAD_VALUE, DatabaseError) as error:
-        if not keys or not _blames_a_value(error):
+        if not keys or not _blames_a_value(error) or not _is_readable(rows):
             raise
         if len(keys) == 1:
             return [], {keys[0]: error}
     middle = len(keys) // 2
-    found, rejected = _split_on_failure(query, keys[:middle])
-    more_found, more_rejected = _split_on_failure(query, keys[middle:])
+    found, rejected = look_up(rows, query, keys[:middle])
+    more_found, more_rejected = look_up(rows, query, keys[middle:])
     return found + more_found, rejected | more_rejected
+
+
+def _is_readable(rows: QuerySet[Any]) -> bool:
+    """Whether a query without keys works. It fails in an aborted transaction, or under a failing row-level policy."""
+    try:
+        with delaying_forks(connections[rows.db]):
+            rows.exists()
+    except DatabaseError:
+        return False
+    return True
 
 
 def _blames_a_value(error: Exception) -> bool:

@@ -88,6 +88,15 @@ class TestNeverEnds:
             enter(pool)
 
     @in_memory
+    def test_function_that_is_named_like_a_method_of_exit_stack(self):
+        def enter_context():
+            with lock("a"):
+                enter(lock("a", timeout=None))
+
+        with pytest.raises(LockTimeout, match=OWN_LOCK):
+            enter_context()
+
+    @in_memory
     def test_context_manager_of_the_project(self):
         @contextmanager
         def locked():

@@ -1,4 +1,4 @@
-"""Makes the test's own process count as frozen, by moving the clock of `core/freezes.py`."""
+"""Decides whether the test's own process counts as frozen: only a test with the fixture `freezer` can make it so."""
 
 from types import SimpleNamespace
 
@@ -8,11 +8,16 @@ from tests.support.scripted import settle
 NO_LOOP = SimpleNamespace(call_later=lambda *_: None)
 
 
+def ignore_real_freezes():
+    """Makes all of this process's time count as computation, so that an overloaded machine does not freeze it."""
+    freezes.detector = freezes.FreezeDetector(freezes.now, processor_time=freezes.now)
+
+
 class Freezer:
-    """Stops that clock. The process counts as running until `freeze` is called."""
+    """Stops the clock of `core/freezes.py`. The process counts as running until `freeze` is called."""
 
     def __init__(self, monkeypatch):
-        event_loop.get_loop()  # first, so that the real detector keeps testing the real loop
+        event_loop.get_loop()  # first, so that the usual detector keeps testing the real loop
         self.time = 0.0
         monkeypatch.setattr(freezes, "now", lambda: self.time)
         monkeypatch.setattr(freezes, "detector", freezes.FreezeDetector(freezes.now, lambda: 0.0))

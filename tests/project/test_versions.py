@@ -36,6 +36,20 @@ def test_workflow_runs_every_row() -> None:
     assert jobs["compatibility"]["strategy"]["matrix"]["part"] == [*later_rows, "mysql", "engines"]
 
 
+def test_workflow_runs_every_command_of_a_release():
+    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]
+    run = {step.get("run") for job in jobs.values() for step in job["steps"]}
+    run.update(f".ci/run {phase}" for phase in jobs["ci"]["strategy"]["matrix"]["phase"])
+    parts = jobs["compatibility"]["strategy"]["matrix"]["part"]
+    run.update(f"make compatibility COMPATIBILITY_ARGS=--{part}" for part in parts)
+    wanted = set()
+    for command in re.findall(r"(?m)^\| `(?:THOROUGH=1 )?(.+?)`", (ROOT / "RELEASING.md").read_text()):
+        program, *phases = command.split()
+        wanted.update([f"{program} {phase}" for phase in phases] if program == ".ci/run" else [command])
+    assert f"make test VENV=build/newest PYTHON=build/compatibility/{len(table())}/bin/python" in wanted
+    assert wanted <= run
+
+
 def test_page_names_the_oldest_mysql_that_is_tested():
     assert re.findall(r"on MySQL\s(\d+\.\d+)", PAGE) == [OLDEST_MYSQL]
 

@@ -226,6 +226,21 @@ async def test_check_names_a_server_with_tls(monkeypatch):
     assert "The server uses TLS" in messages[-1].hint
 
 
+async def test_check_suspects_a_proxy_if_the_connection_is_closed():
+    async def answer_only_ping(reader, writer):  # as twemproxy, which closes the connection at INFO
+        with closing(writer):
+            while b"PING" in await reader.read(65_536):
+                writer.write(b"+PONG\r\n")
+
+    async with await asyncio.start_server(answer_only_ping, "127.0.0.1", 0) as listener:
+        port = listener.sockets[0].getsockname()[1]
+        with site(port, URL=f"redis://127.0.0.1:{port}/0") as backend, two_attempts():
+            messages = await asyncio.to_thread(backend.check)
+    assert messages[-1].id == "dref.E020"
+    assert "twemproxy cannot be used" in messages[-1].hint
+    assert "start the server behind it" in messages[-1].hint
+
+
 # --- passwords ----------------------------------------------------------------------------------------------------
 
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import groupby
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
@@ -28,6 +27,7 @@ from .exchanges import Exchange, Operation
 from .keys import Keys, glob_for_any
 from .nodes import REDIRECTS, Nodes
 from .resp import pack
+from .scripts import read_lua
 
 SCAN_STEP: Final = 5000
 """Keys that a node examines per step of a scan."""
@@ -37,8 +37,8 @@ FEW_KEYS: Final = 100
 """A group with fewer keys gets no index."""
 INDEX_STEP: Final = 1000
 """Keys that are added to an index at once."""
-INDEX_SCRIPT: Final = (Path(__file__).with_name("lua") / "group_index.lua").read_bytes()
-SLOT_SCRIPT: Final = (Path(__file__).with_name("lua") / "slot.lua").read_bytes()
+INDEX_SCRIPT: Final = read_lua("group_index.lua")
+SLOT_SCRIPT: Final = read_lua("slot.lua")
 SLOTS: Final = range(REDIS_CLUSTER_HASH_SLOTS)
 ALL_SLOTS: Final = (1 << len(SLOTS)) - 1
 

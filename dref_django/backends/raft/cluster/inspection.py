@@ -15,7 +15,7 @@ from dref_django.backends.raft.core.log import RaftLog
 from dref_django.backends.raft.core.membership import MembershipHistory
 from dref_django.backends.raft.disk.storage import Storage, StorageError
 from dref_django.backends.raft.node.host import DATABASE
-from dref_django.backends.raft.node.host_lock import HostLock
+from dref_django.backends.raft.node.host_lock import LOCK_FILE, HostLock, check_folder
 from dref_django.backends.raft.options import ConfiguredRole, RaftOptions
 from dref_django.backends.raft.requests import Answer, Ask, Question, pack_question
 from dref_django.backends.raft.transport import TransportError, dial
@@ -44,9 +44,13 @@ def lacks_node(options: RaftOptions) -> bool:
     if options.role is ConfiguredRole.CLIENT:
         return False
     try:
-        return not (options.data_dir / DATABASE).exists()
-    except OSError:  # the folder of another user; the first use says so
+        if (options.data_dir / DATABASE).exists():
+            return False
+        if (options.data_dir / LOCK_FILE).exists():  # a start has failed
+            check_folder(options.data_dir)
+    except OSError:  # a shared folder, or that of another user; the first use says so
         return False
+    return True
 
 
 def no_node(options: RaftOptions) -> str:
@@ -141,7 +145,7 @@ def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
     Retries while neither gives a status, as when the node is starting or failing to start. Returns {} after `timeout`.
     """
     deadline = time.monotonic() + timeout
-    while time.monotonic() < deadline:
+    while time.monotonic() < deadline and not backend.attach().refusal:
         if status := status_through(backend.attach(), timeout) or _read_folder(backend.options):
             return {status["node"]: status}
         time.sleep(RETRY)

@@ -1,9 +1,9 @@
 """A temporary PgBouncer."""
 
-import signal
 from typing import Any
 
 from .postgres import UnprivilegedServer
+from .processes import KILL
 from .programs import PROGRAMS
 
 
@@ -15,7 +15,7 @@ class PgBouncer(UnprivilegedServer):
     """
 
     name = "pgbouncer"
-    graceful = signal.SIGKILL  # it keeps no data, and the signal for ending at once differs between its versions
+    graceful = KILL  # it keeps no data, and the signal for ending at once differs between its versions
 
     def __init__(
         self, server_port: int, *, mode: str = "transaction", size: int = 20, options: dict[str, str] | None = None

@@ -16,6 +16,7 @@ from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Delete, Expire, Notice, Patch, Read, Release, Splice, Wake, Write
 from dref_django.core.splices import make_splice
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
+from tests.backends.sleeping import sleep_while_listening
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
@@ -340,6 +341,11 @@ async def test_clock_of_the_server_that_jumps_is_reported(
         with caplog.at_level("WARNING"):
             await until(lambda: backend.gauges()["server_clock_steps"] == 1)
             await until(lambda: bool(re.search(r"was set forward by (39|40)\.\d s", caplog.text)))
+
+
+def test_sleep_of_a_laptop_is_not_reported_as_a_set_clock(make_backend, monkeypatch, caplog):
+    sleep_while_listening(make_backend(heartbeat=0.05), monkeypatch)
+    assert "clock" not in caplog.text
 
 
 async def test_lost_notices_are_announced_as_a_new_beginning(make_backend: MakeBackend, database: Database) -> None:

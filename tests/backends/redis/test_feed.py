@@ -21,6 +21,7 @@ from dref_django.core.splices import make_splice
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
 from tests.backends.redis.conftest import MakeBackend, command
+from tests.backends.sleeping import sleep_while_listening
 from tests.support.dead_server import DEAD_PORT
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -245,6 +246,11 @@ async def test_clock_of_the_server_that_was_set_is_logged_and_counted(
         ahead[0] = 0.0
         await until(lambda: backend.gauges()["server_clock_steps"] == 2)
         assert re.search(r"was set back by (39|40)\.\d s", caplog.text)
+
+
+def test_sleep_of_a_laptop_is_not_reported_as_a_set_clock(make_backend, monkeypatch, caplog):
+    sleep_while_listening(make_backend(heartbeat=0.05), monkeypatch)
+    assert "clock" not in caplog.text
 
 
 async def test_half_open_connection_is_noticed_by_its_probes(make_backend: MakeBackend, redis_server: HasUrl) -> None:

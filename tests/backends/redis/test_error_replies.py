@@ -177,6 +177,13 @@ def test_doctor_advises_no_restore_when_it_cannot_read(server, operator):
     assert "dref restore" not in done.out + done.err
 
 
+def test_cluster_names_the_permission_to_list_its_slots(call):
+    """Redis 6.2 counts that command as dangerous. Later versions deny it only if they are told to."""
+    with RedisClusterNode(appendonly=False, extra=["--user", "site", *RULES[1:], "-cluster"]) as node:
+        with site(node.port, CLUSTER=True), pytest.raises(Unavailable, match=r"ACL SETUSER <name> \+cluster\|slots"):
+            call(Counter("visits"), "increment")
+
+
 @pytest.mark.trial
 def test_cluster_that_is_down_is_named(call):
     with RedisClusterNode(appendonly=False, extra=["--user", "site", *RULES[1:], "+cluster|slots"]) as node:

@@ -2,6 +2,8 @@
 
 A test is such a repeat if one of its parameters names a backend in `FURTHER`, and the same function also runs on memory
 or Redis. So a test that is written for PostgreSQL or raft alone stays in `make test`.
+
+It also marks the tests on a cluster as `posix`.
 """
 
 from pathlib import Path
@@ -10,6 +12,8 @@ import pytest
 
 FIRST = {"memory", "redis"}
 FURTHER = {"postgres", "raft", "nodes", "cluster", "sharded"}
+CLUSTERS = {"nodes", "cluster", "sharded"}
+"""Tests start these themselves, which needs POSIX."""
 ABOUT_BACKENDS = [Path(__file__).parents[1] / folder for folder in ("backends", "lock_faults", "releases")]
 """In these folders the backend is what is tested, so that nothing is a repeat."""
 
@@ -45,3 +49,5 @@ def pytest_collection_modifyitems(items):
         is_repeat = kinds[item] & FURTHER and function_of(item) in on_first
         if is_repeat and not any(item.path.is_relative_to(folder) for folder in ABOUT_BACKENDS):
             item.add_marker("matrix")
+        if kinds[item] & CLUSTERS:
+            item.add_marker("posix")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from pathlib import Path
 from urllib.parse import urlparse
 
 from .processes import start
@@ -19,11 +20,13 @@ class Servers:
     """The folder of a single Raft node, which runs inside the site's processes."""
 
 
-def set_up(*apps: str, round_trip: float = 0, backends: Mapping[str, object] | None = None) -> Servers:
+def set_up(
+    *apps: str, round_trip: float = 0, log: Path | None = None, backends: Mapping[str, object] | None = None
+) -> Servers:
     """Starts Redis (without persistence) and PostgreSQL, configures Django with a backend alias for each, migrates.
 
-    With `round_trip` (seconds), all connections go through a proxy that adds this delay. `backends` are further
-    aliases.
+    With `round_trip` (seconds), all connections go through a proxy that adds this delay, and that lists their
+    messages in the file `log`. `backends` are further aliases.
     """
     from django.core.management import call_command
 
@@ -35,7 +38,7 @@ def set_up(*apps: str, round_trip: float = 0, backends: Mapping[str, object] | N
         atexit.register(server.stop)
     servers = Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
     if round_trip:
-        servers = delayed(servers, round_trip)
+        servers = delayed(servers, round_trip, log)
     configure(servers, *apps, backends=backends)
     call_command("migrate", verbosity=0)
     return servers
@@ -75,14 +78,16 @@ def configure(servers: Servers, *apps: str, backends: Mapping[str, object] | Non
     django.setup()
 
 
-def delayed(servers: Servers, round_trip: float) -> Servers:
+def delayed(servers: Servers, round_trip: float, log: Path | None = None) -> Servers:
     """The same servers, `round_trip` seconds further away. TCP's handshake is not delayed."""
-    return replace(servers, redis=_through(servers.redis, round_trip), postgres=_through(servers.postgres, round_trip))
+    redis = _through(servers.redis, round_trip, log)
+    postgres = _through(servers.postgres, round_trip, log)
+    return replace(servers, redis=redis, postgres=postgres)
 
 
-def _through(url: str, round_trip: float) -> str:
+def _through(url: str, round_trip: float, log: Path | None) -> str:
     port = urlparse(url).port
-    process = start("benchmarks.harness.delay_proxy", str(port), str(round_trip))
+    process = start("benchmarks.harness.delay_proxy", str(port), str(round_trip), str(log or ""))
     _proxies.append(process)
     assert process.stdout is not None
     return url.replace(f":{port}", f":{process.stdout.readline().strip()}")

@@ -8,6 +8,7 @@ import pytest
 
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.harness import compare, results_page
+from benchmarks.harness.round_trips import Message, sequential
 from dref_django import __version__
 from tests.support.examples import ROOT
 
@@ -53,6 +54,24 @@ def test_ratio_is_a_speed_for_rates_and_for_durations(capsys, is_duration, ratio
     compare("writes", {"peer": lambda: 10, "ours": lambda: 40}, rounds=3, is_duration=is_duration)
     ours = capsys.readouterr().out.strip().splitlines()[-1]
     assert ours.replace("|", " ").split() == ["ours", "40", ratio]
+
+
+@pytest.mark.parametrize(
+    ("requests", "replies", "trips"),
+    [
+        pytest.param([0, 2, 4], [1, 3, 5], 3, id="one after the other"),
+        pytest.param([0, 0.1, 0.2], [1, 1.1, 1.2], 1, id="together"),
+        pytest.param([0, 50], [20, 51], 2, id="slow client and server"),
+        pytest.param([0], [1, 3], 1, id="reply in two parts"),
+        pytest.param([0, 2], [1], 1, id="request without a reply"),
+        pytest.param([-2, 0, 98.5], [-1, 1, 99.5], 1, id="outside the period"),
+    ],
+)
+def test_only_sequential_round_trips_count(requests, replies, trips):
+    """Each message is sent at the given time, and travels for one second."""
+    messages = [Message(sent, sent + 1, is_request=True) for sent in requests]
+    messages += [Message(sent, sent + 1, is_request=False) for sent in replies]
+    assert sequential(messages, began=0, ended=100) == trips
 
 
 def test_benchmark_without_a_section_is_refused_before_it_runs(copy):

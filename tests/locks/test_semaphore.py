@@ -242,6 +242,7 @@ def holder(lock: str, backend: Backend, clock: SharedClock | None = None) -> Chi
     return Child(clock.followed_by(program) if clock else program, backend)
 
 
+@pytest.mark.posix
 class TestDeath:
     """Holders and waiters in processes of their own, killed."""
 

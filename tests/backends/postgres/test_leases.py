@@ -166,6 +166,7 @@ class TestEndOfTheSession:
         assert losses.told.wait(PATIENCE)
         wait_until(lambda: take(other, "a").status is Status.APPLIED, "the server to see the end", PATIENCE)
 
+    @pytest.mark.posix
     def test_killed_process_holds_nothing_a_moment_later(self, backend: PostgresBackend) -> None:
         program = "held = lock('a', ttl=3600).acquire()\nsay('holds')\nfor _ in orders(): pass"
         with Child(program, backend) as child:

@@ -156,6 +156,7 @@ class TestWakeUps:
         waiting.join(PATIENCE)
         assert grants
 
+    @pytest.mark.posix
     def test_waiter_is_served_when_the_holder_dies_without_a_word(
         self, backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -304,6 +305,7 @@ class TestEverybodyAtOnce:
             assert (await backend.aexecute([Acquire(f"n{number}", owner(backend, 3), TTL)]))[0].status is Status.APPLIED
 
 
+@pytest.mark.posix
 def test_processes_take_turns_until_all_are_served(backend: PostgresBackend) -> None:
     program = (
         "import time\n"

@@ -2,6 +2,7 @@
 
 import os
 import select
+import shutil
 import signal
 import socket
 import subprocess
@@ -189,6 +190,18 @@ class TestPostgresServer:
             assert connection.execute("SELECT n FROM kept").fetchone() == (1,)
             assert connection.info.server_version // 10_000 >= 14  # the oldest that is supported
 
+    def test_gets_the_locale_without_which_it_does_not_start_on_macos(self, monkeypatch):
+        class PrintsItsLocale(PostgresServer):
+            def _make_cluster(self):
+                pass
+
+            def _command(self):
+                return ["sh", "-c", 'echo "LC_ALL=$LC_ALL"']
+
+        monkeypatch.delenv("LC_ALL", raising=False)
+        with pytest.raises(ServerError, match=r"ended at once\nLC_ALL=C$"), PrintsItsLocale():
+            pass
+
     def test_stop_does_not_wait_for_clients(self, own_postgres: PostgresServer) -> None:
         with psycopg.connect(own_postgres.url) as connection:
             own_postgres.restart()
@@ -365,6 +378,19 @@ class TestTcpProxy:
                         connection.commit()
                     assert lost.is_set()
             assert observer.execute("SELECT count(*) FROM acknowledged").fetchone() == (1,)
+
+
+@pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")
+def test_zombie_does_not_count_as_running_on_a_system_without_proc(monkeypatch):
+    exists = Path.exists
+    monkeypatch.setattr(Path, "exists", lambda path, **more: not path.is_relative_to("/proc") and exists(path, **more))
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        watched = psutil.Process(process.pid)
+        assert running(process.pid)
+        process.stdin.close()
+        wait_until(lambda: watched.status() == psutil.STATUS_ZOMBIE, "the process to end", PATIENCE)
+        assert not running(process.pid)
+    assert not running(process.pid)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, freeze() cannot see whether a process has stopped")

@@ -13,8 +13,9 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any, Final
+
+import psutil
 
 from tests.support.patience import FOR_EVER
 
@@ -77,8 +78,7 @@ def _write(count: int) -> list[Any]:
 
 def resident() -> int:
     """Bytes of memory that this process has now."""
-    with Path("/proc/self/statm").open() as statm:
-        return int(statm.read().split()[1]) * resource.getpagesize()
+    return psutil.Process().memory_info().rss
 
 
 def allow_many_files() -> None:

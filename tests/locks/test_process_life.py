@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import threading
+from pathlib import Path
 
 import pytest
 from pytest_django.fixtures import Settings
@@ -110,6 +111,7 @@ class TestFork:
         assert not waiting.is_alive()
 
 
+@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="reads in /proc whether all threads sleep")
 def test_fork_in_c_that_runs_no_hook_of_python(redis_backend: Backend) -> None:
     """As uWSGI does it. In a process of its own: Python cannot go on in the child while other threads are at work."""
     program = """

@@ -25,7 +25,11 @@ PROGRAMS = {
     "interrupted": "import os, signal\nos.kill(os.getpid(), signal.SIGINT)",
     "killed": "import os, signal\nos.kill(os.getpid(), signal.SIGKILL)",
     "no exit hooks": "import atexit, os\natexit.register(print, 'hook')\nos._exit(3)",
-    "input and environment": "import os, sys\nprint(sys.stdin.read(), dict(os.environ), sys.argv, __name__)",
+    "input and environment": (
+        "import os, sys\n"
+        "os.environ.pop('__CF_USER_TEXT_ENCODING', None)\n"  # macOS adds it when a program starts
+        "print(sys.stdin.read(), dict(os.environ), sys.argv, __name__)"
+    ),
     "open files": "import os\nprint(len(os.listdir('/dev/fd')))",
     "classes of its own": "import pickle\nclass Own: ...\nprint(type(pickle.loads(pickle.dumps(Own()))))",
 }
@@ -33,7 +37,7 @@ PROGRAMS = {
 
 @pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS)
 def test_process_behaves_as_a_new_interpreter(program: str) -> None:
-    environment = {"LANG": "C.UTF-8", "OWN": "1"}
+    environment = {"LC_ALL": "C.UTF-8", "OWN": "1"}  # with LANG, Python may add LC_CTYPE
     command = [sys.executable, *STRICT, "-c", program]
     new = subprocess.run(
         command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False

@@ -8,6 +8,7 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -101,9 +102,10 @@ class TestLocksOfTheDead:
 
 class TestPeer:
     @pytest.fixture
-    def visitor(self, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes], socket.socket]]:
+    def visitor(self, stack: ExitStack) -> Iterator[tuple[subprocess.Popen[bytes], socket.socket]]:
         """A process, and this end of its connection."""
-        path = tmp_path / "door"
+        folder = stack.enter_context(tempfile.TemporaryDirectory())  # on macOS, `tmp_path` is too long for a socket
+        path = Path(folder, "door")
         source = f"import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect({str(path)!r}); sys.stdin.read()"
         with closing(socket.socket(socket.AF_UNIX)) as door:
             door.bind(str(path))
@@ -140,6 +142,14 @@ class TestPeer:
 
 
 class TestNotes:
+    @pytest.fixture(autouse=True)
+    def _boot_id(self, tmp_path_factory, monkeypatch):
+        """Imitates the boot id on a system that has none, because no note is written without it."""
+        if not host_lock.BOOT_ID.exists():
+            imitated = tmp_path_factory.mktemp("proc") / "boot_id"
+            imitated.write_text("this-boot")
+            monkeypatch.setattr(host_lock, "BOOT_ID", imitated)
+
     def take(self, directory: Path) -> HostLock:
         lock = HostLock.take(directory)
         assert lock is not None

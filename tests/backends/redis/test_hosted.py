@@ -6,9 +6,11 @@ import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -93,8 +95,15 @@ SETTINGS = {
 
 
 @pytest.fixture(scope="module")
-def host(tmp_path_factory):
-    port, unix = free_port(), tmp_path_factory.mktemp("unix") / "r"
+def unix():
+    """The path of the server's Unix socket. On macOS, pytest's own folders can be too long for it."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield Path(folder, "r")
+
+
+@pytest.fixture(scope="module")
+def host(unix):
+    port = free_port()
     extra = ["--tls-port", str(port), "--tls-auth-clients", "no", "--unixsocket", str(unix)]
     extra += ["--tls-cert-file", str(TLS / "ours.pem"), "--tls-key-file", str(TLS / "ours-key.pem")]
     with RedisServer(appendonly=False, password="pw", extra=extra) as server:

@@ -46,7 +46,8 @@ connection.close()
 def flush():
     flusher = Flusher("default")
     flusher.compare(each for each in flusher.sources() if each.columns.model is Product)
-    connection.close()
+    with fork_delays.delaying_forks(connection):  # as the flusher's own thread does
+        connection.close()
 
 threading.Thread(target=flush).start()
 writing.wait()

@@ -67,6 +67,31 @@ def test_processes_of_two_releases_share_a_quota_on_redis(tmp_path):
             assert sorted(old.answer() + new.answer()) == list(range(3, 301))
 
 
+@pytest.mark.parametrize("end", [Shop.stop, Shop.kill])
+def test_two_releases_hand_one_node_to_each_other(end, tmp_path):
+    """The host ends while its successor increments and holds a lock. Its own calls have all been answered."""
+    previous = unpack(RELEASES[-1], "package", tmp_path / "release")
+    with ExitStack() as stack:
+        host = stack.enter_context(Shop(tmp_path, raft_setting(tmp_path), tree=previous))
+        numbers = host.ask("draw", 1)
+        tokens = []
+        for tree in (ROOT, previous, ROOT):
+            successor = stack.enter_context(Shop(tmp_path, raft_setting(tmp_path), tree=tree))
+            assert successor.ask("acquire")
+            tokens.append(successor.ask("token"))
+            successor.ask("start_drawing")
+            numbers += host.ask("draw", 20)
+            assert not host.ask("acquire")
+            assert [host.ask("hosts"), successor.ask("hosts")] == [True, False]
+            end(host)
+            numbers += successor.ask("stop_drawing")
+            assert successor.ask("hosts")
+            successor.ask("release")  # raises if the lock was lost
+            host = successor
+        assert sorted(numbers) == list(range(1, host.ask("count", 0) + 1))
+        assert tokens[0] < tokens[1] < tokens[2]
+
+
 def test_three_nodes_are_upgraded_one_by_one(release, earlier, tmp_path):
     ports = [free_port() for _ in range(3)]
 

@@ -3,7 +3,9 @@
 import json
 import os
 import sys
+import threading
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -80,6 +82,31 @@ class Orders:
             self.hits.increment()
         return self.hits.get()
 
+    def draw(self, times):
+        """Returns the results of these increments."""
+        return [self.hits.increment() for _ in range(times)]
+
+    def start_drawing(self):
+        """Increments in a thread, until `stop_drawing`."""
+
+        def draw():
+            numbers = []
+            while not self.enough.is_set():
+                numbers += self.draw(1)
+            return numbers + self.draw(1)
+
+        self.enough = threading.Event()
+        self.drawing = ThreadPoolExecutor().submit(draw)
+
+    def stop_drawing(self):
+        self.enough.set()
+        return self.drawing.result()
+
+    def hosts(self):
+        from dref_django.backends import get_backend
+
+        return get_backend("default").attach().hosts
+
     def use_quota(self, tries, ceiling):
         """Returns the totals of the increments that were granted."""
         quota = dref_django.Counter("quota")
@@ -152,6 +179,9 @@ class Orders:
         except dref_django.LockTimeout:
             return False
         return True
+
+    def token(self):
+        return self.held.token
 
     def release(self):
         self.critical.release(self.held)

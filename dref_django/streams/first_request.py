@@ -12,6 +12,6 @@ def install() -> None:
 
 
 def _start_registered() -> None:
-    callbacks = sys.modules.get("dref_django.streams.callbacks")  # not loaded without a ref or a callback
-    if callbacks is not None:
-        callbacks.start_registered()
+    # The module is not loaded without a ref or a callback, and another request's thread may still be importing it.
+    if start_registered := getattr(sys.modules.get("dref_django.streams.callbacks"), "start_registered", None):
+        start_registered()

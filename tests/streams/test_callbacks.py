@@ -9,7 +9,7 @@ import queue
 import sys
 import threading
 import time
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -376,6 +376,12 @@ class TestRegistering:
     @pytest.mark.django_db
     def test_request_works_in_a_process_that_has_not_loaded_the_callbacks(self, monkeypatch, caplog):
         monkeypatch.delitem(sys.modules, callbacks.__name__)
+        request_started.send(sender=object, environ={})
+        assert not caplog.records
+
+    @pytest.mark.django_db
+    def test_request_works_while_another_thread_imports_the_callbacks(self, monkeypatch, caplog):
+        monkeypatch.setitem(sys.modules, callbacks.__name__, ModuleType(callbacks.__name__))
         request_started.send(sender=object, environ={})
         assert not caplog.records
 

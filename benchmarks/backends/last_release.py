@@ -1,0 +1,153 @@
+"""Do an increment and a free lock cost more than in the last release, on Raft and on PostgreSQL?
+
+valgrind counts the instructions and strace the system calls, of all our threads. Needs Linux and both programs.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+from django.conf import settings
+
+from benchmarks import harness
+from tests.releases.stores import RELEASES, unpack
+
+WARM_UP: Final = 30
+TIMES: Final = 60
+CALLS: Final = ("increment", "lock", "async increment", "async lock")
+WORKER: Final = Path(__file__).with_name("last_release_worker.py")
+VALGRIND: Final = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid")
+TOTAL: Final = re.compile(r"(?m)^totals: (\d+)")
+SYSTEM_CALL: Final = re.compile(r"(?m)^\d+ +(?!read\(0,|write\(1,|futex)(\w+)\(")
+"""Leaves out the worker's orders and answers, and `futex`, whose number depends on how the threads take turns."""
+
+T = TypeVar("T")
+
+
+class Site(NamedTuple):
+    """On Raft, the first process runs the node. The last one makes the calls."""
+
+    backend: str
+    processes: int
+
+
+SITES: Final = {
+    "Raft, in the node's process": Site("raft", 1),
+    "Raft, from another process": Site("raft", 2),
+    "PostgreSQL": Site("postgres", 1),
+}
+
+
+def main() -> None:
+    if not (shutil.which("valgrind") and shutil.which("strace")):
+        sys.exit("This benchmark needs valgrind and strace.")
+    harness.set_up()
+    rows = []
+    with tempfile.TemporaryDirectory() as folder:
+        released = unpack(RELEASES[-1], "package", Path(folder))
+        for name, site in SITES.items():
+            old_calls = system_calls(released, site)  # first, because it writes the bytecode
+            new_calls = system_calls(harness.ROOT, site)
+            old = instructions(released, site)
+            new = instructions(harness.ROOT, site)
+            for call in CALLS:
+                ratio = old[call] / new[call]
+                calls = compared(old_calls[call], new_calls[call])
+                rows.append((f"{name}: {call}", f"{old[call]:,}", f"{new[call]:,}", f"{ratio:.3f}", calls))
+    harness.table(("instructions", "last release", "now", "ratio", "system calls"), rows)
+
+
+def instructions(tree: Path, site: Site) -> dict[str, int]:
+    """Returns the instructions of one call of each kind."""
+    counts = dict.fromkeys(CALLS, 0)
+    with tempfile.TemporaryDirectory() as folder:
+        files = [Path(folder, str(process)) for process in range(site.processes)]
+        run(tree, site, [[*VALGRIND, f"--callgrind-out-file={file}"] for file in files])
+        for file in files:
+            dumps = sorted(file.parent.glob(f"{file.name}.*"), key=lambda dump: int(dump.suffix[1:]))
+            totals = [int(TOTAL.findall(dump.read_text(encoding="utf-8"))[0]) for dump in dumps]
+            for call, samples in by_call(totals).items():
+                counts[call] += undisturbed(samples)
+    return counts
+
+
+def system_calls(tree: Path, site: Site) -> dict[str, Counter[str]]:
+    """Returns the system calls of one call of each kind."""
+    counts: dict[str, Counter[str]] = {call: Counter() for call in CALLS}
+    with tempfile.TemporaryDirectory() as folder:
+        files = [Path(folder, str(process)) for process in range(site.processes)]
+        run(tree, site, [["strace", "-f", "-o", str(file)] for file in files])
+        for file in files:
+            *parts, _exit = file.read_text(encoding="utf-8").split(" getppid(")
+            for call, samples in by_call([Counter(SYSTEM_CALL.findall(part)) for part in parts]).items():
+                for name in set().union(*samples):
+                    counts[call][name] += undisturbed([sample[name] for sample in samples])
+    return counts
+
+
+def by_call(parts: Sequence[T]) -> dict[str, Sequence[T]]:
+    """Groups the counts between the marks by the kind of call. The first one is the start, and is left out."""
+    assert len(parts) == 1 + len(CALLS) * TIMES, "a mark was missed"
+    return {call: parts[first :: len(CALLS)] for first, call in enumerate(CALLS, 1)}
+
+
+def undisturbed(samples: Sequence[int]) -> int:
+    """Returns the tenth percentile, because timers add their work to many samples."""
+    return sorted(samples)[len(samples) // 10]
+
+
+def compared(old: Counter[str], new: Counter[str]) -> str:
+    changes = [f"{name} {new[name] - old[name]:+}" for name in sorted(old | new) if new[name] != old[name]]
+    return ", ".join(changes) or f"the same {new.total()}"
+
+
+def run(tree: Path, site: Site, tools: Sequence[Sequence[str]]) -> None:
+    """Makes all calls with the package in `tree`, with each process under its tool."""
+    with ExitStack() as stack:
+        base_dir = stack.enter_context(tempfile.TemporaryDirectory())
+        given = {"BASE_DIR": base_dir, "DREF_BACKEND": {"BACKEND": site.backend, "TIMEOUT": 120}}  # valgrind is slow
+        if site.backend == "postgres":  # on Raft, the database would report each run's new store as a loss
+            given["DATABASES"] = settings.DATABASES
+        workers = []
+        for tool in tools:
+            worker = subprocess.Popen(
+                [*tool, sys.executable, "-P", str(WORKER), str(tree), json.dumps(given)],
+                env={**os.environ, "PYTHONPATH": str(tree), "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": ""},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+            workers.append(stack.enter_context(worker))
+            ask(worker, "increment")
+        for call in CALLS * WARM_UP:
+            ask(workers[-1], call)
+        if tools[0][0] == "valgrind":  # it starts several times faster without counting
+            pids = [str(worker.pid) for worker in workers]
+            subprocess.run(["callgrind_control", "--instr=on", *pids], capture_output=True, check=True)
+        mark(workers)
+        for call in CALLS * TIMES:
+            ask(workers[-1], call)
+            mark(workers)
+
+
+def mark(workers: Sequence[subprocess.Popen[str]]) -> None:
+    for worker in workers:
+        ask(worker, "mark")
+
+
+def ask(worker: subprocess.Popen[str], order: str) -> None:
+    assert worker.stdout is not None
+    print(order, file=worker.stdin, flush=True)
+    if not worker.stdout.readline():
+        sys.exit(f"The worker ended at {order!r}.")

@@ -1,0 +1,54 @@
+"""A process of `last_release`. It makes the call that each line of its input names, and answers with a line.
+
+valgrind and strace end one count and begin the next at each call of `getppid`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import django
+from django.conf import settings
+
+import dref_django
+from dref_django import Counter, lock
+from dref_django.backends.raft.node import node
+
+
+def take_lock() -> None:
+    with lock("order", ttl=3600):
+        pass
+
+
+async def atake_lock() -> None:
+    async with lock("order", ttl=3600):
+        pass
+
+
+def main(tree: str, given: str) -> None:
+    assert Path(dref_django.__file__).parents[1] == Path(tree), "another release was imported"
+    settings.configure(SECRET_KEY="benchmarks", INSTALLED_APPS=["dref_django"], **json.loads(given))
+    django.setup()
+    node.TICK = 60  # type: ignore[misc]  # under valgrind, nearly every call would include a tick
+    visits = Counter("visits")
+    loop = asyncio.new_event_loop()
+    calls: dict[str, Callable[[], object]] = {
+        "increment": visits.increment,
+        "lock": take_lock,
+        "async increment": lambda: loop.run_until_complete(visits.aincrement()),
+        "async lock": lambda: loop.run_until_complete(atake_lock()),
+        "mark": os.getppid,
+    }
+    for line in sys.stdin:
+        calls[line.strip()]()
+        print(flush=True)
+    loop.close()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -25,6 +26,8 @@ from tests.releases.stores import RELEASES, unpack
 
 WARM_UP: Final = 30
 TIMES: Final = 60
+PAUSE: Final = 0.02
+"""Seconds between calls. On PostgreSQL, faster writes leave their NOTIFY to a thread, whose work overlaps the marks."""
 CALLS: Final = ("increment", "lock", "async increment", "async lock")
 WORKER: Final = Path(__file__).with_name("last_release_worker.py")
 VALGRIND: Final = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid")
@@ -142,6 +145,7 @@ def run(tree: Path, site: Site, tools: Sequence[Sequence[str]]) -> None:
 
 
 def mark(workers: Sequence[subprocess.Popen[str]]) -> None:
+    time.sleep(PAUSE)
     for worker in workers:
         ask(worker, "mark")
 

@@ -17,7 +17,6 @@ from django.conf import settings
 
 import dref_django
 from dref_django import Counter, lock
-from dref_django.backends.raft.node import node
 
 
 def take_lock() -> None:
@@ -34,7 +33,6 @@ def main(tree: str, given: str) -> None:
     assert Path(dref_django.__file__).parents[1] == Path(tree), "another release was imported"
     settings.configure(SECRET_KEY="benchmarks", INSTALLED_APPS=["dref_django"], **json.loads(given))
     django.setup()
-    node.TICK = 60  # type: ignore[misc]  # under valgrind, nearly every call would include a tick
     visits = Counter("visits")
     loop = asyncio.new_event_loop()
     calls: dict[str, Callable[[], object]] = {

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import SplitResult, parse_qsl, urlsplit
 
-import redis.connection
+from redis.connection import parse_url
 
 from dref_django.backends.settings import URL_KEYS
 from dref_django.backends.urls import REDIS_OPTIONS, with_parameters
@@ -19,7 +19,7 @@ from dref_django.core.parsing import bare
 
 logger = logging.getLogger("dref_django")
 
-PARSE_URL: Final[Any] = redis.connection.parse_url  # without types
+PARSE_URL: Final[Any] = parse_url  # without types
 ADVICE: Final = (
     "Write redis://host:6379/1, rediss://... or unix:///path?db=1, and percent-encode special characters in the "
     "password."

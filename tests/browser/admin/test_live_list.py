@@ -60,8 +60,9 @@ def site(request, tmp_path_factory):
         yield started
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def signed_in(site, chrome):
+    """A new tab. In a shared one, Chromium reports the previous test's pointer as moving, which delays a refresh."""
     with chrome.page() as page:
         page.look(width=1280, height=900, scheme="light")
         stop_clock(page)
@@ -74,8 +75,6 @@ def open_list(site, signed_in):
     def opened(names, query="", admin="admin"):
         site.sql("DELETE FROM auth_group")
         site.add(names)
-        signed_in.open("about:blank")
-        signed_in.complaints.clear()
         signed_in.open(f"{site.url}{admin}/auth/group/{query}")
         signed_in.wait_for(f"{NOTE} === 'live'")
         return signed_in
@@ -217,12 +216,9 @@ def test_list_says_what_to_do_when_the_session_has_ended(site, open_list, pictur
     page = open_list("a")
     advance(page, 5)  # now no request for a script is under way
     site.sql("DELETE FROM django_session")
-    try:
-        advance(page, 5)
-        page.wait_for(f"{NOTE}.endsWith('Reload the page or sign in again.')")
-        page.screenshot(pictures / f"admin-stale-list-{site.environment['SITE_THEME']}.png")
-    finally:
-        page.open(site.url + "in")
+    advance(page, 5)
+    page.wait_for(f"{NOTE}.endsWith('Reload the page or sign in again.')")
+    page.screenshot(pictures / f"admin-stale-list-{site.environment['SITE_THEME']}.png")
 
 
 def test_orders_of_the_demo_are_live(chrome, get_demo, pictures):

@@ -1,0 +1,1 @@
+"""A site whose first requests import different things: beside django-redis, with a callback and a mirrored column."""

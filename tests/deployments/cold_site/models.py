@@ -1,0 +1,7 @@
+from django.db import models
+
+from dref_django import DRefCounterField
+
+
+class Product(models.Model):
+    likes = DRefCounterField(mirror=True)

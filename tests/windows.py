@@ -1,7 +1,8 @@
 """Runs tests on Windows' own Python: `make windows`, or `python -m tests.windows` on Windows itself.
 
 On Linux it installs Wine and that Python, and starts Redis and PostgreSQL outside Wine. On Windows,
-`DREF_TEST_REDIS_URL` and `DREF_TEST_POSTGRES_URL` must name the servers. Arguments replace the list of tests.
+`DREF_TEST_POSTGRES_URL` must name a server, and without `DREF_TEST_REDIS_URL` the tests that need Redis are skipped.
+Arguments replace the list of tests.
 """
 
 import os
@@ -56,6 +57,8 @@ WINE_SETTINGS = {
 }
 WITHOUT_KEEPALIVE = "import _socket; del _socket.TCP_KEEPIDLE, _socket.TCP_KEEPINTVL, _socket.TCP_KEEPCNT\n"
 """Windows has had these options since 2017, and redis-py 8 sets them. Wine 8 refuses them."""
+CLOCKS_APART = "import time; time.perf_counter = lambda read=time.perf_counter: read() + 86_400\n"
+"""Our `clock()` is `perf_counter()` there. Code that compares it with `time.monotonic()` must fail."""
 
 
 def in_wine(*command, **environ):
@@ -86,7 +89,7 @@ def install_under_wine():
     pip = [str(Path(sys.executable).with_name("uv")), "pip", "install", "--quiet", "--python", sys.executable]
     for_windows = ["--python-platform", "x86_64-pc-windows-msvc", "--python-version", VERSION, "--only-binary", ":all:"]
     run(*pip, *for_windows, "--target", str(SITE_PACKAGES), *CONSTRAINTS, *PACKAGES)
-    (SITE_PACKAGES / "wine.pth").write_text(WITHOUT_KEEPALIVE)
+    (SITE_PACKAGES / "wine.pth").write_text(WITHOUT_KEEPALIVE + CLOCKS_APART)
 
 
 def main():

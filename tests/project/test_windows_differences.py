@@ -6,6 +6,7 @@ import json
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -23,17 +24,64 @@ from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.raft.disk.shared_folder import SharedFolder
 from dref_django.backends.raft.node.host_lock import HostLock
 from dref_django.backends.redis import listing, scripts
+from dref_django.backups.file import replacing
 from dref_django.core import event_loop
-from dref_django.core.clock import clock
+from dref_django.core.clock import clock, real_monotonic
 from dref_django.core.concurrency.waker import Waker
+from dref_django.core.hooks import background_session
 from dref_django.core.process.posix import input_probe, wait_for_socket
 from dref_django.locks.renewal import LeaseRenewer
 from tests.support.dead_server import DEAD_PORT
+from tests.support.examples import ROOT
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
 YEAR = 365 * 86_400
 only_windows = pytest.mark.skipif(sys.platform != "win32", reason="is about Windows")
+SERVES_A_SCRIPT = """
+import mimetypes, sys, types
+import django, dref_django.apps
+from django.conf import settings
+from django.http import HttpRequest
+from django.views.static import serve
+
+mimetypes.add_type(sys.argv[2], ".js")  # as the registry does
+dref_django.apps.sys = types.SimpleNamespace(platform=sys.argv[1], modules=sys.modules)
+settings.configure(INSTALLED_APPS=["dref_django"])
+django.setup()
+print(serve(HttpRequest(), "dref.js", "dref_django/static/dref_django")["Content-Type"])
+"""
+
+
+@pytest.mark.parametrize(
+    ("platform", "registered", "served"),
+    [
+        ("win32", "text/plain", "text/javascript"),
+        ("win32", "application/javascript", "application/javascript"),
+        ("linux", "text/plain", "text/plain"),
+    ],
+)
+def test_wrong_type_of_scripts_is_corrected_on_windows(platform, registered, served):
+    command = [sys.executable, "-c", SERVES_A_SCRIPT, platform, registered]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.stdout.strip() == served, done.stderr
+
+
+def test_clock_without_clock_gettime_is_the_fine_one():
+    """Within one tick, `on_change` would treat a write as older than its registration."""
+    assert real_monotonic.func is time.perf_counter
+
+
+def test_backup_tries_one_name_in_a_folder_that_refuses_files(tmp_path):
+    path = tmp_path / "refs.dref"
+    refusing = mock.patch("os.open", side_effect=[PermissionError(errno.EACCES, "Access is denied")])
+    with refusing, pytest.raises(PermissionError), replacing(path, lambda: path):
+        pass
+
+
+def test_date_before_1970_in_a_session_is_not_a_recent_time():
+    """Windows has no local time for it."""
+    assert all(moment < 0 for moment in background_session._as_timestamps("1965-03-02T00:00:00"))
 
 
 def test_lua_scripts_are_the_same_in_a_clone_with_crlf(tmp_path, monkeypatch):

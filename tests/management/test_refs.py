@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+from django.utils import translation
 
 from dref_django import Counter, DRef, Election
 from tests.fields.shop.models import Article
@@ -147,6 +148,20 @@ class TestAdd:
         assert dref("add", "visits", "5", "--new").out == "5\n"
         assert dref("add", "visits", "--json").records == [{"name": "visits", "group": None, "value": 6}]
         assert dref("add", "visits", "-10").out == "-4\n"
+
+    @pytest.mark.parametrize(
+        ("language", "text", "amount"),
+        [("en", "1,200", 1200), ("de", "1.200", 1200), ("en", "1 200", 1200), ("en", "-1,200", -1200), ("en", "+7", 7)],
+    )
+    def test_reads_numbers_as_set_does(self, language, text, amount):
+        with translation.override(language):
+            assert dref("set", "--", "app.declared.seats", text).code == 0
+            assert dref("add", "--", "app.declared.seats", text).out == f"{2 * amount}\n"
+
+    @pytest.mark.parametrize("text", ["1.5", "1,2", "many", "null", "true"])
+    def test_rejects_other_than_whole_numbers(self, text):
+        assert f"argument amount: {text!r}" in dref("add", "app.declared.seats", text).err
+        assert dref("get", "app.declared.seats").out == "7\n"
 
     def test_other_than_integers_are_left_alone(self) -> None:
         anything("mood").set("happy")

@@ -5,3 +5,6 @@ from dref_django import DRefCounterField
 
 class Product(models.Model):
     likes = DRefCounterField(mirror=True)
+
+    def __str__(self):
+        return f"product {self.pk}"

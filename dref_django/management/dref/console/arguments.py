@@ -17,6 +17,8 @@ from dref_django.core.clock import MAX_SECONDS
 from dref_django.core.durations import EXAMPLES
 from dref_django.core.names import grouped
 from dref_django.core.parsing import as_seconds, bare
+from dref_django.exceptions import InvalidValue
+from dref_django.inputs.reader import read_text
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names
 
@@ -118,6 +120,17 @@ def duration_from(least: float) -> Callable[[str], float]:
         )
 
     return parse
+
+
+def whole_number(text: str) -> int:
+    """An argparse `type=` that parses an integer as `dref set` does, so also "1,200"."""
+    with suppress(ValueError):
+        return int(text)  # `dref set` rejects some of its spellings, such as "1_000"
+    try:
+        number: int = read_text(repr(text), int, text)
+    except InvalidValue as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+    return number
 
 
 def user_name() -> str:

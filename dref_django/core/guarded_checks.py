@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from typing import Any
 
 from django.core import checks
+from django.db import connections
+
+from .caught_errors import raise_if_fatal, savepoint
 
 
 def run_check(check: Callable[..., Iterable[checks.CheckMessage]], *args: Any) -> list[checks.CheckMessage]:
@@ -15,9 +19,13 @@ def run_check(check: Callable[..., Iterable[checks.CheckMessage]], *args: Any) -
     """
     messages: list[checks.CheckMessage] = []
     try:
-        for message in check(*args):
-            messages.append(message)  # noqa: PERF402 -- the next one may raise
+        with ExitStack() as savepoints:
+            for connection in connections.all(initialized_only=True):
+                savepoints.enter_context(savepoint(connection.alias))
+            for message in check(*args):
+                messages.append(message)  # noqa: PERF402 -- the next one may raise
     except Exception as error:
+        raise_if_fatal(error)
         name = check.__name__.strip("_")
         note = checks.Info(
             f"The check {name}() was skipped, because it raised {type(error).__name__}: {error}",

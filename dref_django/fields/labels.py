@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import models
 
+from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.exceptions import DRefError
 from dref_django.refs import in_templates
 
@@ -28,9 +29,10 @@ def _label(row: models.Model, field: DRefField[Any], *, in_template: bool = Fals
     """
     try:
         value = field.value_from_object(row)
-    except (DRefError, SynchronousOnlyOperation):
+    except (DRefError, SynchronousOnlyOperation) as error:
         if not in_template:
             raise
+        raise_if_fatal(error)
         value = in_templates.value_of(getattr(row, field.name))
     return str(dict(field.flatchoices).get(value, value))
 

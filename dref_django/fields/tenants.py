@@ -21,6 +21,7 @@ from django.db.models.options import Options
 
 from dref_django.backends import settings as conf
 from dref_django.backends.flows import is_in_loop
+from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.hooks import async_tenant
 from dref_django.exceptions import InvalidName
 
@@ -140,7 +141,8 @@ def differs_in_tenants(namespace: Namespace, model: type[models.Model], alias: s
     """Whether `namespace` gives the model's rows other names in a tenant than in the public schema."""
     try:
         return _ask_in(_ANY_TENANT, namespace, model, alias) != _ask_in(public(), namespace, model, alias)
-    except Exception:  # the function has looked that tenant up
+    except Exception as error:  # the function has looked that tenant up
+        raise_if_fatal(error)
         return True
 
 

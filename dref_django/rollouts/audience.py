@@ -8,6 +8,8 @@ from django.apps import apps
 from django.contrib.auth import get_user_model
 from django.core.exceptions import ValidationError
 
+from dref_django.core.caught_errors import raise_if_fatal, savepoint
+
 from .rollout import Rollout, report_mismatch
 from .texts import items_of
 
@@ -53,6 +55,9 @@ def unknown_groups(rollout: Rollout | None) -> list[str]:
     if not names or not apps.is_installed("django.contrib.auth"):
         return []
     try:
-        return sorted(names - set(_groups().filter(name__in=names).values_list("name", flat=True)))
-    except Exception:  # it is down, or the project has none
+        found = _groups().filter(name__in=names).values_list("name", flat=True)
+        with savepoint(found.db):
+            return sorted(names - set(found))
+    except Exception as error:  # it is down, or the project has none
+        raise_if_fatal(error)
         return []

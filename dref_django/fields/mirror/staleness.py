@@ -11,6 +11,7 @@ from typing import Final
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.flows import is_in_loop
+from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.commands import Inspect
 
 from .columns import Columns
@@ -47,7 +48,8 @@ def check_query(columns: Columns) -> None:
 def _warn_unless_flushed(columns: Columns) -> None:
     try:
         is_flushed = _is_flushed(columns)
-    except Exception:  # also from the project's DREF_FIELD_NAMESPACE. The query itself needs no backend.
+    except Exception as error:  # also from the project's DREF_FIELD_NAMESPACE. The query itself needs no backend.
+        raise_if_fatal(error)
         logger.debug("dref: cannot tell whether the column of %s is updated", columns.field, exc_info=True)
         return
     if not is_flushed:

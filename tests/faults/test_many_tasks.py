@@ -4,11 +4,13 @@ import asyncio
 import random
 from collections import Counter as Tally
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
 from dref_django import Counter, DRef, OutcomeUnknown, lock
 from tests.linearizability import Recorder, Ref, check
+from tests.support.bounded_calls import aadd_within
 from tests.support.crowd import play
 from tests.support.patience import FOR_EVER, PATIENCE
 
@@ -27,6 +29,7 @@ async def aplay(recorder, client, using, before_step):
                 ("write", (number,), ref.aset),
                 ("cas", (number, other), ref.acompare_and_set),
                 ("add", (number,), Counter(name, using=using).aincrement),
+                ("add_within", (number - 2, other), partial(aadd_within, Counter(name, using=using))),
             ]
         )
         before_step(dice)

@@ -63,6 +63,20 @@ def frozen(value: Any) -> Hashable:
     return (type(value).__name__, json.dumps(value, sort_keys=True))
 
 
+def refused_at(value: int) -> dict[str, int]:
+    """The result of an `add_within` that found this value, and changed nothing."""
+    return {"refused at": value}
+
+
+def _is_refusal(operation: Operation) -> bool:
+    return operation.returned is not None and isinstance(operation.result, dict)
+
+
+def _states_of(number: int) -> frozenset[Hashable]:
+    """The states in which a counter has this value."""
+    return frozenset({number, None}) if number == 0 else frozenset({number})
+
+
 class Register:
     """read() -> value, write(value), cas(expected, new) -> bool; None before the first write."""
 
@@ -109,12 +123,17 @@ class Ref(Register):
     """A register that also has add(amount) -> new value and delete() -> None, or -> bool when it tells what was there.
 
     An absent ref is None: it reads as None, cas(None, new) creates it, and add counts from 0.
+
+    add_within(amount, bound) is an add with a floor if the amount is negative, and otherwise with a ceiling. If the sum
+    would pass that bound, it returns `refused_at(value)`.
     """
 
     def effect(self, operation: Operation) -> Effect:
         match operation.op:
             case "add":
                 return Effect.DEPENDS
+            case "add_within":
+                return Effect.OBSERVES if _is_refusal(operation) else Effect.DEPENDS
             case "delete":
                 if operation.returned is None or operation.result is None:
                     return Effect.OVERWRITES
@@ -129,18 +148,33 @@ class Ref(Register):
                     return IMPOSSIBLE
                 total = (state or 0) + operation.args[0]
                 return IMPOSSIBLE if known and operation.result != total else total
+            case "add_within":
+                return self._add_within(state, operation)
             case "delete":
                 told = known and operation.result is not None
                 return IMPOSSIBLE if told and operation.result is not (state is not None) else None
         return super().step(state, operation)
 
+    def _add_within(self, state: Hashable, operation: Operation) -> Hashable:
+        value = 0 if state is None else state
+        if type(value) is not int:
+            return IMPOSSIBLE
+        amount, bound = operation.args
+        total = value + amount
+        fits = total >= bound if amount < 0 else total <= bound
+        expected = total if fits else refused_at(value)
+        if operation.returned is not None and operation.result != expected:
+            return IMPOSSIBLE
+        return total if fits else state
+
     def before(self, operation: Operation) -> frozenset[Hashable] | None:
-        if operation.op == "add":
-            old = operation.result - operation.args[0]
-            return frozenset({old, None}) if old == 0 else frozenset({old})
+        if operation.op == "add_within" and _is_refusal(operation):
+            return _states_of(operation.result["refused at"])
+        if operation.op in ("add", "add_within"):
+            return _states_of(operation.result - operation.args[0])
         return super().before(operation)
 
     def after(self, operation: Operation) -> Hashable:
-        if operation.op == "add":
-            return ANY if operation.returned is None else operation.result
+        if operation.op in ("add", "add_within"):
+            return ANY if operation.returned is None or _is_refusal(operation) else operation.result
         return None if operation.op == "delete" else super().after(operation)

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from tests.linearizability import CheckTimedOut, Operation, Recorder, Ref, Register, check, dump, load, parse_jepsen
 from tests.linearizability.corpus import verify
-from tests.linearizability.models import IMPOSSIBLE, Model
+from tests.linearizability.models import IMPOSSIBLE, Model, refused_at
 
 STALE_LOG = """\
 INFO  jepsen.util - 0\t:invoke\t:write\t1
@@ -86,7 +86,7 @@ def brute_force(model: Model, history: list[Operation]) -> bool:
 
 
 def random_operation(rng: random.Random, values: int) -> tuple[str, tuple[int | None, ...]]:
-    match rng.choice(["read", "read", "write", "write", "cas", "add", "delete"]):
+    match rng.choice(["read", "read", "write", "write", "cas", "add", "add_within", "delete"]):
         case "read":
             return "read", ()
         case "write":
@@ -95,6 +95,8 @@ def random_operation(rng: random.Random, values: int) -> tuple[str, tuple[int | 
             return "cas", (rng.choice([None, *range(values)]), rng.randrange(values))
         case "add":
             return "add", (rng.randrange(3),)
+        case "add_within":
+            return "add_within", rng.choice([(-1, 0), (1, values - 1)])
     return "delete", ()
 
 
@@ -110,6 +112,8 @@ def truthful_result(state: Hashable, op: str, args: tuple[int | None, ...]) -> t
         return state is not None, None
     assert isinstance(state, int | None)
     total = (state or 0) + (args[0] or 0)
+    if op == "add_within" and (total - args[1]) * args[0] > 0:
+        return refused_at(state or 0), state
     return total, total
 
 
@@ -139,6 +143,8 @@ def with_lie(history: list[Operation], rng: random.Random) -> list[Operation]:
     index = rng.randrange(len(history))
     told = history[index]
     lie = rng.randrange(4) if told.op in ("read", "add") else rng.random() < 0.5
+    if told.op == "add_within":
+        lie = rng.choice([rng.randrange(3), refused_at(rng.randrange(3))])
     lied = replace(told, result=None if told.op == "write" else lie)
     return [*history[:index], lied, *history[index + 1 :]]
 
@@ -226,6 +232,19 @@ def test_ref_is_absent_after_delete_and_counts_from_zero() -> None:
     ]
     assert check(Ref(), history).ok
     assert not check(Ref(), [*history, done("add", 1, result=4, at=(14, 15))]).ok
+
+
+def test_oversold_item_and_groundless_refusal_are_caught() -> None:
+    history = [done("write", 1, at=(0, 1)), done("add_within", -1, 0, result=0, at=(2, 5))]
+    assert check(Ref(), [*history, done("add_within", -1, 0, result=refused_at(0), at=(3, 4))]).ok
+    for lie in (0, -1, refused_at(1)):
+        assert not check(Ref(), [*history, done("add_within", -1, 0, result=lie, at=(3, 4))]).ok
+
+
+def test_unknown_bounded_addition_cannot_pass_its_bound() -> None:
+    history = [done("write", 1, at=(0, 1)), unknown("add_within", -1, 0, at=2), unknown("add_within", -1, 0, at=2)]
+    verdicts = [check(Ref(), [*history, done("read", result=value, at=(3, 4))]).ok for value in (1, 0, -1)]
+    assert verdicts == [True, True, False]
 
 
 def test_true_is_not_one_and_structured_values_compare_by_content() -> None:

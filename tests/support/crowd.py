@@ -20,6 +20,7 @@ from typing import Any, Final
 from dref_django import Counter, DRef
 from dref_django.backends.settings import DEFAULT_ALIAS
 from tests.linearizability import Recorder
+from tests.support.bounded_calls import add_within
 from tests.support.forked import Python, module
 from tests.support.patience import PATIENCE
 from tests.support.servers import janitor
@@ -62,6 +63,8 @@ def play(recorder: Recorder, client: str, names: list[str], steps: int, seed: st
             ("cas", (None, other), partial(ref.compare_and_set, None, other)),
             ("add", (number,), partial(counter.increment, number)),
             ("add", (number,), partial(ref.update, partial(_plus, number))),
+            ("add_within", (-number - 1, 0), partial(add_within, counter, -number - 1, 0)),
+            ("add_within", (number, 6), partial(add_within, counter, number, 6)),
             ("delete", (), ref.delete),
         ]
         op, args, do = dice.choice(choices)

@@ -7,6 +7,7 @@ import random
 from dref_django import Counter
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 from tests.linearizability import Recorder, Ref, check
+from tests.support.bounded_calls import aadd_within
 from tests.support.listening import until
 
 
@@ -16,11 +17,15 @@ async def assert_linearizable(names, faults, tasks=50):
 
     async def one_call(client, chance):
         counter = Counter(chance.choice(names))
-        op = chance.choice(["add", "add", "read", "write"])
+        op = chance.choice(["add", "add", "add_within", "read", "write"])
         arguments = () if op == "read" else (chance.randrange(1, 10**9),)
+        if op == "add_within":
+            arguments = (-arguments[0], 1)  # a read cannot tell 0 from an absent value
         with recorder.call(client, op, arguments, key=counter.name) as call:
             if op == "add":
                 call.result = await counter.aincrement(*arguments)
+            elif op == "add_within":
+                call.result = await aadd_within(counter, *arguments)
             elif op == "read":
                 call.result = await counter.aget() or None
             else:

@@ -6,15 +6,18 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from dref_django.backends.postgres.statements import shared_statement
+from dref_django.backends.postgres.statements import requests, shared_statement
 from dref_django.core.commands import (
     Acquire,
     Add,
+    AddWithin,
     Append,
     Check,
+    Delete,
     Inspect,
     Read,
     Release,
+    Status,
     Take,
     Window,
     Write,
@@ -39,6 +42,10 @@ RACES = {  # the batches before, the first one, and the second one
     "new lock": ([], acquire("one/1", TTL), acquire("two/1", TTL)),
     "compare-and-set": (PAGES, [Write("a", 1, NOW)], [Write("a", 2, NOW)]),
     "new value": ([], [Add("a", 1)], [Add("a", 1)]),
+    "last item": ([[Write("a", 1)]], [AddWithin("a", -1, floor=0)], [AddWithin("a", -1, floor=0)]),
+    "returned item": ([[Write("a", 0)]], [Add("a", 1)], [AddWithin("a", -1, floor=0)]),
+    "deleted stock": ([[Write("a", 1)]], [Delete("a")], [AddWithin("a", -1, floor=0)]),
+    "removed expiry": ([[Write("a", 1, ttl=TTL)]], [Write("a", 1)], [AddWithin("a", 1, expiring=True)]),
     "append": (PAGES, [Append("a", b"1", 99)], [Append("a", b"2", 99)]),
     "take": ([TAKE], TAKE, TAKE),
     "first take": ([], TAKE, TAKE),
@@ -85,6 +92,34 @@ def test_second_batch_sees_what_the_first_has_not_yet_committed(connections, rac
         assert not one.execute(unlocked, [space, [command.name for command in second]]).fetchall()
     for batch in ([Read("a"), Read("b")], [Inspect("a")]):
         assert execute(two, space, batch) == store.apply(batch, NOW)[0]
+
+
+def test_bounded_add_does_not_insert_a_row_that_is_being_collected(connections):
+    one, two = connections
+    space = secrets.token_hex(6)
+    execute(one, space, [Write("a", 1)])
+    one.commit()
+    one.execute("DELETE FROM dref_entry WHERE space = %s", [space])
+    (reply,) = overlapping(one, two, lambda: execute(two, space, [AddWithin("a", 1)]))
+    assert (reply.status, reply.data) == (Status.CONFLICT, None)
+
+
+def test_bounded_add_refuses_a_value_that_expires_while_it_waits_for_the_row(connections):
+    one, two = connections
+    space = secrets.token_hex(6)
+    execute(one, space, [Write("a", 1)])
+    one.execute("UPDATE dref_entry SET deadline = dref_now(NULL) + 100000 WHERE space = %s", [space])
+    one.commit()
+    lock_and_check = "SELECT deadline < dref_now(NULL) FROM dref_entry WHERE space = %s FOR UPDATE"
+    one.execute(lock_and_check, [space])
+    add = next(requests(space, [AddWithin("a", 1)], None))
+    with ThreadPoolExecutor() as threads:
+        call = threads.submit(psycopg.RawCursor(two).execute, add.sql, add.params)
+        try:
+            wait_until(lambda: one.execute(lock_and_check, [space]).fetchone()[0], "the expiry", PATIENCE)
+        finally:
+            one.rollback()
+    assert call.result().fetchall() == []
 
 
 @pytest.mark.parametrize("after", [[], [*acquire("waiter/1", TTL), Release("a", "one/1")]], ids=["held", "awaited"])

@@ -7,7 +7,7 @@ import redis
 
 from dref_django.backends import Params
 from dref_django.backends.redis.backend import RedisBackend
-from dref_django.core.commands import KEEP, Add, Read, Scan, Write
+from dref_django.core.commands import KEEP, Add, AddWithin, Read, Scan, Write
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.servers import RedisServer
 
@@ -37,6 +37,13 @@ def statistics_of(command, backend, server):
 def test_value_is_looked_up_once(backend, server, command, ttl):
     backend.execute([Write("n", 1, ttl=ttl)])
     assert statistics_of(command, backend, server)["cmdstat_hmget"]["calls"] == 1
+
+
+@pytest.mark.parametrize(("ttl", "expiring"), [(None, False), (FOR_EVER, False), (FOR_EVER, True)])
+def test_bounded_add_looks_the_value_up_once(backend, server, ttl, expiring):
+    backend.execute([Write("n", 1, ttl=ttl and int(ttl * 1e6))])
+    add = AddWithin("n", 1, floor=2, ceiling=2, expiring=expiring)
+    assert statistics_of(add, backend, server)["cmdstat_hmget"]["calls"] == 1
 
 
 def test_scan_looks_small_values_up_once(backend, server):

@@ -1,0 +1,28 @@
+"""The demo's shop takes one piece per order, however its orders overlap."""
+
+import os
+
+import pytest
+
+from tests.releases.stores import new_database
+from tests.support.children import Conversation
+from tests.support.forked import Python
+
+pytestmark = pytest.mark.trial
+
+
+def test_the_second_order_for_the_last_piece_gets_one_of_the_next_delivery(postgres_server, tmp_path):
+    with new_database(postgres_server.url) as database:
+        url = "postgres://{USER}:{PASSWORD}@{HOST}:{PORT}/{NAME}".format(**database)
+        environment = {
+            **os.environ,
+            "DJANGO_SETTINGS_MODULE": "example_project.settings",
+            "DREF_DEMO_BACKEND": "postgres",
+            "DREF_DEMO_URL": url,
+            "DREF_DEMO_DIR": str(tmp_path),
+        }
+        program = "from tests.example_project.last_piece import main; main()"
+        with Conversation(Python(program, env=environment)) as demo:
+            stocks, errors, delivery = demo.hears("raced")
+    assert errors == []
+    assert stocks == [delivery - 1]

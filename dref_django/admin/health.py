@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends.identity.comparison import accept
+from dref_django.core.partial_work import after_first_change
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.monitoring.health import Health, State, check_all
 from dref_django.monitoring.ref_fields import settle_owner
@@ -38,7 +39,8 @@ def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
         with recorded(request, f"backend {layout.using}", "Accepted another store"):
             if accept(backends.get_backend(layout.using), request.POST.get("store", "")) is None:
                 raise NothingDone
-            settle_owner(layout.using)
+            with after_first_change("The store was accepted, but its owner database may not be recorded yet."):
+                settle_owner(layout.using)
     except NothingDone:
         messages.info(request, _("There is nothing to accept any more."))
     except Conflict as error:

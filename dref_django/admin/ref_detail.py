@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import AbstractContextManager, nullcontext
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from django.utils.translation import gettext as _
 
 from dref_django.core.commands import ABSENT
 from dref_django.core.names import is_reserved
+from dref_django.core.partial_work import after_first_change
 from dref_django.exceptions import CounterOverflow, DRefError, InvalidName, InvalidValue, NotFound, ValueTooLarge
 from dref_django.inputs.scalars import with_plain_lines
 from dref_django.live.protocol.json_view import view_of
@@ -230,10 +232,13 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
     message = "Reset to its default" if resets else "Deleted"
     try:
         with layout.changing(name, _title(layout, name), message):
+            last_step: AbstractContextManager[None] = nullcontext()
             if has_rules and seen == ref.version:
                 flag.rollout.delete()
-            if not catalog.remove(name, expect=seen, using=layout.using):
-                raise NothingDone
+                last_step = after_first_change(f"The rollout of {ref.label!r} was deleted. Repeat the deletion.", name)
+            with last_step:
+                if not catalog.remove(name, expect=seen, using=layout.using):
+                    raise NothingDone
     except NothingDone:
         messages.error(request, _("Somebody else has changed this in the meantime, so your change was not saved."))
         return HttpResponseRedirect(page)

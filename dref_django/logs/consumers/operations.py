@@ -13,7 +13,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from dref_django.exceptions import InvalidValue
+from dref_django.core.caught_errors import raise_if_fatal
+from dref_django.core.partial_work import cause_of
+from dref_django.exceptions import InvalidValue, OutcomeUnknown, Unavailable
 from dref_django.logs.events import Position, origin, position_in
 from dref_django.logs.log import Log
 
@@ -150,10 +152,15 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
         )
     if not stored.delete():
         return False
-    if own is not None:
-        dead_letters.delete(log, own)
-    if not stored_names(log):
-        registry.remove(log)
+    try:
+        if own is not None:
+            dead_letters.delete(log, own)
+        if not stored_names(log):
+            registry.remove(log)
+    except (Unavailable, OutcomeUnknown) as error:  # the consumer is gone, so the call cannot be repeated
+        raise_if_fatal(error)
+        text = f"has leftovers that could not be deleted; see `manage.py dref logs`. Cause: {cause_of(error)}"
+        report(logging.WARNING, "changed", stored.label, text, dref_actor=actor)
     return _report(stored, "was forgotten", actor)
 
 

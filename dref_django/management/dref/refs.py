@@ -12,7 +12,17 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 
 from dref_django.core.commands import ABSENT, check_name
-from dref_django.exceptions import CounterOverflow, DRefError, InvalidName, InvalidValue, NotFound, ValueTooLarge
+from dref_django.core.partial_work import cause_of
+from dref_django.exceptions import (
+    CounterOverflow,
+    DRefError,
+    InvalidName,
+    InvalidValue,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+    ValueTooLarge,
+)
 from dref_django.monitoring import undeclared
 from dref_django.refs import catalog
 from dref_django.refs.history import acting
@@ -31,6 +41,7 @@ from .console.arguments import (
     duration_from,
     ref_name,
     user_name,
+    whole_number,
 )
 from .console.lookup import add_prefix, is_prefix, note_if_none, prefix_of, why_unknown
 from .console.printing import (
@@ -43,6 +54,7 @@ from .console.printing import (
     write_json,
     write_table,
 )
+from .console.steps import MultiStepCommand
 from .console.terminal import Printable, one_line
 
 PAGE: Final = 500
@@ -149,7 +161,7 @@ def erase_history(name: str, using: str, stderr: OutputWrapper) -> bool:
     return was_erased
 
 
-class SetCommand(BaseCommand):
+class SetCommand(MultiStepCommand):
     help = "Sets the value of a ref, optionally only if a given version is stored."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -175,6 +187,7 @@ class SetCommand(BaseCommand):
         with acting(f"{user_name()} (shell)"):
             other = catalog.put(name, data, expect=expect, ttl=options["ttl"], using=using)
         if other is None:
+            self.done = "The value was set, but an old history may still be stored. The next change erases it."
             erase_history(name, using, self.stderr)
             return
         if options["json"]:
@@ -190,20 +203,26 @@ class AddCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_ref(parser)
         add_new(parser)
-        parser.add_argument("amount", type=int, nargs="?", default=1, help="default: %(default)s")
+        parser.add_argument("amount", type=whole_number, nargs="?", default=1, help="default: %(default)s")
 
     def handle(self, *args: Any, **options: Any) -> None:
         name = confirmed_name(options, self.stderr)
         with acting(f"{user_name()} (shell)"):
             total = catalog.add(name, options["amount"], using=options["using"])
-        erase_history(name, options["using"], self.stderr)
+        try:
+            erase_history(name, options["using"], self.stderr)
+        except (Unavailable, OutcomeUnknown) as error:  # after an error, a script would add the amount again
+            self.stderr.write(
+                "Warning: the amount was added, but an old history could not be erased. The next change erases it. "
+                f"Cause: {cause_of(error)}"
+            )
         if options["json"]:
             write_json(self.stdout, {"name": options["name"], "group": options["group"], "value": total})
         else:
             self.stdout.write(str(total))
 
 
-class DeleteCommand(BaseCommand):
+class DeleteCommand(MultiStepCommand):
     help = "Deletes one ref, with its rollout if it is a flag, and prints the value that it had."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -231,10 +250,12 @@ class DeleteCommand(BaseCommand):
                 except InvalidValue as error:
                     record["rollout"] = f"<{error}>"
                 rules.delete()
+                self.done = "The rollout was deleted, but the value may still be stored. Run the command again."
                 self.stderr.write(one_line(f"Deleted the rollout of {ref.label!r}: {record['rollout']}"))
             if ref.version != ABSENT and not catalog.remove(name, expect=ref.version, using=using):
                 message = f"{ref.label!r} has just been changed, so its value was not deleted. Is it still in use?"
                 raise CommandError(message, returncode=exits.NO)
+        self.done = "The value was deleted, but its old history may still be stored. Run the command again."
         erase_history(name, using, self.stderr)
 
         if options["json"]:

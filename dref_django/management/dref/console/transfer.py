@@ -8,13 +8,14 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import CommandError
 
 from dref_django.backups.entries import EmptySource, TransferRefused
 from dref_django.core.progress import progress_printer
 
 from . import exits
 from .signals import handling
+from .steps import MultiStepCommand
 
 
 def ending_with(handler: Callable[[int, Any], object]) -> AbstractContextManager[None]:
@@ -27,7 +28,7 @@ def ending_with(handler: Callable[[int, Any], object]) -> AbstractContextManager
     return handling((signal.SIGINT, signal.SIGTERM), handler)
 
 
-class TransferCommand(BaseCommand):
+class TransferCommand(MultiStepCommand):
     refused = ""
     """A sentence that is appended to the error message when the transfer is rejected, or its file cannot be used."""
 

@@ -49,9 +49,9 @@ class QueuedMarkers(Backlog[QueuedMarker]):
                 kept.append(job)
             else:
                 job.held.retry_release()
-                report_unrecorded(job.held, error)
+                report_unrecorded(job.held, "the backend did not accept the write in time")
         return kept
 
 
-def report_unrecorded(held: LockHandle, reason: object) -> None:
+def report_unrecorded(held: LockHandle, reason: str) -> None:
     logger.warning("dref: once %r has succeeded, but could not be recorded, so it may run again: %s", held.name, reason)

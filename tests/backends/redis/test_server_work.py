@@ -40,10 +40,12 @@ def test_value_is_looked_up_once(backend, server, command, ttl):
 
 
 @pytest.mark.parametrize(("ttl", "expiring"), [(None, False), (FOR_EVER, False), (FOR_EVER, True)])
-def test_bounded_add_looks_the_value_up_once(backend, server, ttl, expiring):
+def test_bounded_add_takes_the_fast_path(backend, server, ttl, expiring):
     backend.execute([Write("n", 1, ttl=ttl and int(ttl * 1e6))])
     add = AddWithin("n", 1, floor=2, ceiling=2, expiring=expiring)
-    assert statistics_of(add, backend, server)["cmdstat_hmget"]["calls"] == 1
+    statistics = statistics_of(add, backend, server)
+    assert statistics["cmdstat_hmget"]["calls"] == statistics["cmdstat_hset"]["calls"] == 1
+    assert "cmdstat_hincrby" not in statistics
 
 
 def test_scan_looks_small_values_up_once(backend, server):

@@ -1,4 +1,4 @@
-"""Do an increment and a free lock cost more than in the last release, on Raft and on PostgreSQL?
+"""Do an increment, a free lock and the page of a new row cost more than in the last release?
 
 valgrind counts the instructions and strace the system calls, of all our threads. Needs Linux and both programs.
 """
@@ -20,15 +20,24 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from django.conf import settings
+from django.db import connection
 
 from benchmarks import harness
+from benchmarks.whole_site.startup_site import MIDDLEWARE
+from dref_django.backends import get_backend
 from tests.releases.stores import RELEASES, unpack
 
-WARM_UP: Final = 30
-TIMES: Final = 60
+WARM_UP: Final = 15
+TIMES: Final = 20
 PAUSE: Final = 0.02
 """Seconds between calls. On PostgreSQL, faster writes leave their NOTIFY to a thread, whose work overlaps the marks."""
 CALLS: Final = ("increment", "lock", "async increment", "async lock")
+PAGES: Final = (
+    "page of whole_requests",
+    "page with the only counter",
+    "page with 1 of 3 counters",
+    "page with 3 of 3 counters",
+)
 WORKER: Final = Path(__file__).with_name("last_release_worker.py")
 VALGRIND: Final = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid")
 TOTAL: Final = re.compile(r"(?m)^totals: (\d+)")
@@ -43,12 +52,14 @@ class Site(NamedTuple):
 
     backend: str
     processes: int
+    calls: tuple[str, ...]
 
 
 SITES: Final = {
-    "Raft, in the node's process": Site("raft", 1),
-    "Raft, from another process": Site("raft", 2),
-    "PostgreSQL": Site("postgres", 1),
+    "Raft, in the node's process": Site("raft", 1, CALLS + PAGES),
+    "Raft, from another process": Site("raft", 2, CALLS),
+    "Redis": Site("redis", 1, ("increment", *PAGES)),
+    "PostgreSQL": Site("postgres", 1, CALLS + PAGES),
 }
 
 
@@ -64,7 +75,7 @@ def main() -> None:
             new_calls = system_calls(harness.ROOT, site)
             old = instructions(released, site)
             new = instructions(harness.ROOT, site)
-            for call in CALLS:
+            for call in site.calls:
                 ratio = old[call] / new[call]
                 calls = compared(old_calls[call], new_calls[call])
                 rows.append((f"{name}: {call}", f"{old[call]:,}", f"{new[call]:,}", f"{ratio:.3f}", calls))
@@ -73,36 +84,36 @@ def main() -> None:
 
 def instructions(tree: Path, site: Site) -> dict[str, int]:
     """Returns the instructions of one call of each kind."""
-    counts = dict.fromkeys(CALLS, 0)
+    counts = dict.fromkeys(site.calls, 0)
     with tempfile.TemporaryDirectory() as folder:
         files = [Path(folder, str(process)) for process in range(site.processes)]
         run(tree, site, [[*VALGRIND, f"--callgrind-out-file={file}"] for file in files])
         for file in files:
             dumps = sorted(file.parent.glob(f"{file.name}.*"), key=lambda dump: int(dump.suffix[1:]))
             totals = [int(TOTAL.findall(dump.read_text(encoding="utf-8"))[0]) for dump in dumps]
-            for call, samples in by_call(totals).items():
+            for call, samples in by_call(site, totals).items():
                 counts[call] += undisturbed(samples)
     return counts
 
 
 def system_calls(tree: Path, site: Site) -> dict[str, Counter[str]]:
     """Returns the system calls of one call of each kind."""
-    counts: dict[str, Counter[str]] = {call: Counter() for call in CALLS}
+    counts: dict[str, Counter[str]] = {call: Counter() for call in site.calls}
     with tempfile.TemporaryDirectory() as folder:
         files = [Path(folder, str(process)) for process in range(site.processes)]
         run(tree, site, [["strace", "-f", "-o", str(file)] for file in files])
         for file in files:
             *parts, _exit = file.read_text(encoding="utf-8").split(" getppid(")
-            for call, samples in by_call([Counter(SYSTEM_CALL.findall(part)) for part in parts]).items():
+            for call, samples in by_call(site, [Counter(SYSTEM_CALL.findall(part)) for part in parts]).items():
                 for name in set().union(*samples):
                     counts[call][name] += undisturbed([sample[name] for sample in samples])
     return counts
 
 
-def by_call(parts: Sequence[T]) -> dict[str, Sequence[T]]:
+def by_call(site: Site, parts: Sequence[T]) -> dict[str, Sequence[T]]:
     """Groups the counts between the marks by the kind of call. The first one is the start, and is left out."""
-    assert len(parts) == 1 + len(CALLS) * TIMES, "a mark was missed"
-    return {call: parts[first :: len(CALLS)] for first, call in enumerate(CALLS, 1)}
+    assert len(parts) == 1 + len(site.calls) * TIMES, "a mark was missed"
+    return {call: parts[first :: len(site.calls)] for first, call in enumerate(site.calls, 1)}
 
 
 def undisturbed(samples: Sequence[int]) -> int:
@@ -119,13 +130,18 @@ def run(tree: Path, site: Site, tools: Sequence[Sequence[str]]) -> None:
     """Makes all calls with the package in `tree`, with each process under its tool."""
     with ExitStack() as stack:
         base_dir = stack.enter_context(tempfile.TemporaryDirectory())
-        given = {"BASE_DIR": base_dir, "DREF_BACKEND": {"BACKEND": site.backend, "TIMEOUT": 120}}  # valgrind is slow
-        if site.backend == "postgres":  # on Raft, the database would report each run's new store as a loss
-            given["DATABASES"] = settings.DATABASES
+        backend = {"BACKEND": site.backend, "TIMEOUT": 120}  # valgrind is slow
+        if site.backend == "redis":
+            backend["OPTIONS"] = get_backend("redis").params.options
+        databases = {"default": {**settings.DATABASES["default"], "CONN_MAX_AGE": None}}
+        given = {"BASE_DIR": base_dir, "DREF_BACKEND": backend, "DATABASES": databases, "MIDDLEWARE": MIDDLEWARE}
+        with connection.cursor() as cursor:  # or the database would report this run's store as a loss
+            cursor.execute("DELETE FROM dref_django_store")
+        page_calls = WARM_UP + TIMES if PAGES[0] in site.calls else 0
         workers = []
         for tool in tools:
             worker = subprocess.Popen(
-                [*tool, sys.executable, "-P", str(WORKER), str(tree), json.dumps(given)],
+                [*tool, sys.executable, "-P", str(WORKER), str(tree), json.dumps(given), str(page_calls)],
                 env={**os.environ, "PYTHONPATH": str(tree), "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": ""},
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -133,13 +149,13 @@ def run(tree: Path, site: Site, tools: Sequence[Sequence[str]]) -> None:
             )
             workers.append(stack.enter_context(worker))
             ask(worker, "increment")
-        for call in CALLS * WARM_UP:
+        for call in site.calls * WARM_UP:
             ask(workers[-1], call)
         if tools[0][0] == "valgrind":  # it starts several times faster without counting
             pids = [str(worker.pid) for worker in workers]
             subprocess.run(["callgrind_control", "--instr=on", *pids], capture_output=True, check=True)
         mark(workers)
-        for call in CALLS * TIMES:
+        for call in site.calls * TIMES:
             ask(workers[-1], call)
             mark(workers)
 

@@ -10,13 +10,16 @@ import json
 import os
 import sys
 from collections.abc import Callable
+from importlib import import_module
 from pathlib import Path
+from typing import Any
 
 import django
 from django.conf import settings
 
 import dref_django
 from dref_django import Counter, lock
+from dref_django.refs import base
 
 
 def take_lock() -> None:
@@ -29,11 +32,23 @@ async def atake_lock() -> None:
         pass
 
 
-def main(tree: str, given: str) -> None:
+def main(tree: str, given: str, page_calls: str) -> None:
     assert Path(dref_django.__file__).parents[1] == Path(tree), "another release was imported"
-    settings.configure(SECRET_KEY="benchmarks", INSTALLED_APPS=["dref_django"], **json.loads(given))
+    options = json.loads(given)
+    sys.path.append(str(Path(__file__).parent))  # the package `benchmarks` is not in the release's tree
+    settings.configure(
+        SECRET_KEY="benchmarks",
+        INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "dref_django"],
+        ALLOWED_HOSTS=["shop"],
+        ROOT_URLCONF="last_release_pages",
+        **options,
+    )
     django.setup()
     visits = Counter("visits")
+    if options["DREF_BACKEND"]["BACKEND"] == "raft":
+        visits.increment()  # waits for the election
+        node: Any = import_module("dref_django.backends.raft.node.node")
+        node.TICK = 2.0  # or on a busy machine, most calls would include a tick
     loop = asyncio.new_event_loop()
     calls: dict[str, Callable[[], object]] = {
         "increment": visits.increment,
@@ -42,6 +57,9 @@ def main(tree: str, given: str) -> None:
         "async lock": lambda: loop.run_until_complete(atake_lock()),
         "mark": os.getppid,
     }
+    if int(page_calls):
+        base.LONGEST_BLOCK = 60  # type: ignore[misc]  # under valgrind, a page can take longer than a template waits
+        calls |= import_module(settings.ROOT_URLCONF).pages(int(page_calls))
     for line in sys.stdin:
         calls[line.strip()]()
         print(flush=True)

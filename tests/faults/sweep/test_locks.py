@@ -40,7 +40,7 @@ def test_block_that_fails(sweep, within, kind):
 
 
 def test_second_of_several_locks_is_taken(sweep, within):
-    sweep(lambda: within(LOCKS["several"](), print), prepare=lambda: hold_elsewhere(sweep.backend, "b"))
+    sweep(lambda: within(LOCKS["several"](), lambda held: None), prepare=lambda: hold_elsewhere(sweep.backend, "b"))
 
 
 @pytest.mark.django_db(transaction=True)

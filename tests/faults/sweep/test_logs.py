@@ -166,6 +166,11 @@ def test_take(sweep, call, unavailable):
     sweep(take, lambda: [usage.used for usage in limit.usage("ann")])
 
 
+def test_wait(sweep):
+    limit = Limit("api", "5/h", unavailable="raise")
+    sweep(lambda: bool(limit.wait("ann", timeout=0)), lambda: limit.usage("ann")[0].used)
+
+
 def test_reset_limit(sweep, call):
     limit = Limit("api", "5/h")
     sweep(lambda: call(limit, "reset", "ann"), lambda: limit.usage("ann")[0].used, lambda: limit.take("ann"))

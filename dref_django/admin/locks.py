@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from dref_django.core.names import RESERVED
-from dref_django.core.partial_work import after_first_change
 from dref_django.exceptions import InvalidName
 from dref_django.locks import inspection
 from dref_django.locks.inspection import LockInfo
@@ -91,11 +90,7 @@ def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
         title = _("Take %(what)s from its holder?") % {"what": what}
         return layout.render("break.html", {"title": title, "what": what, "back": back, **_row(layout, info)})
     try:
-        with (
-            recorded(request, what, f"Taken from {info.host} pid {info.pid} (token {token})"),
-            # For a lease, a lost reply raises `Unavailable` too.
-            after_first_change(f"The {what} may have been taken from its holder."),
-        ):
+        with recorded(request, what, f"Taken from {info.host} pid {info.pid} (token {token})"):
             if not inspection.break_lock(name, token=token, kind=kind, using=layout.using):
                 raise NothingDone
         text = _("%(what)s was taken from %(host)s pid %(pid)s.")

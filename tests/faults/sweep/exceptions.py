@@ -24,7 +24,7 @@ ORPHANS = Allowed("orphans", (object,), "dref prune")
 FLUSH = Allowed("`flush()`", (Unavailable,), is_repeatable=True)
 LEAVE = Allowed("`Presence.leave()`", (Unavailable,))
 BUFFER = Allowed("`Series.delete()`", (Unavailable,), is_repeatable=True)
-LEASE_END = Allowed("breaking a lock", (Unavailable,))
+RELEASE = Allowed("releasing a lock", (Unavailable,), "is given up")
 IN_PART = Allowed("in part", (OutcomeUnknown,), is_repeatable=True)
 COMMAND = Allowed(
     "commandline.md#exit-codes", (Unavailable, OutcomeUnknown), "Cause: |cannot prove", is_repeatable=True

@@ -26,8 +26,8 @@ class Outage:
     """Whether the server is back in time for the retry of that first request."""
 
 
-RETRIED = Outage("one reply is lost, and the retry is answered", is_applied=True, is_retried=True)
-UNANSWERED = (
+OUTAGES = (
+    Outage("one reply is lost, and the retry is answered", is_applied=True, is_retried=True),
     Outage("one request is not sent", is_applied=False),
     Outage("one reply is lost", is_applied=True),
     Outage("the backend goes down before a request", is_applied=False, lasts=True),
@@ -38,7 +38,7 @@ UNANSWERED = (
 class Interruptible:
     """A mixin for backends that counts the requests of an operation, and finds the one at which the outage begins."""
 
-    outages = (*UNANSWERED, RETRIED)
+    outages = OUTAGES
     outage = None
     countdown = 0
     counts_background = False

@@ -53,7 +53,7 @@ class Sweep:
         self._caplog = caplog
         self._has_block_failed = False
 
-    def __call__(self, act, state=nothing, prepare=nothing, *, allowed=None, outages=None):
+    def __call__(self, act, state=nothing, prepare=nothing, *, allowed=None):
         """Checks the operation `act`. Each run gets an empty backend, which `prepare` fills.
 
         `state` reads what the operation changes. `allowed` is one of `exceptions.py`, and must turn out to be needed.
@@ -69,7 +69,7 @@ class Sweep:
         clean = CleanRun(before, after)
         reads = set()
         kept_rules = []
-        for outage in outages or self.backend.outages:
+        for outage in self.backend.outages:
             for number in itertools.count(1):
                 if outage.is_applied and number in reads:  # to the caller, it is the same as a read that was not sent
                     continue

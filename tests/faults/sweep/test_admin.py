@@ -14,7 +14,7 @@ from dref_django.rollouts.flag import flag_for
 from tests.admin.conftest import ROOT, break_url, change_url, client_of, superuser  # noqa: F401
 from tests.admin.forms import Form
 from tests.faults.sweep.exceptions import CLEAN_UP, IN_PART
-from tests.faults.sweep.outages import BRIEF_LEASE, UNANSWERED
+from tests.faults.sweep.outages import BRIEF_LEASE
 from tests.faults.sweep.states import log_state, prepare_flag, ref_state, schedule_state, store_with_history
 
 
@@ -143,5 +143,4 @@ def test_break_a_lock(post, sweep):
         {},
         lambda: lock_info("a") is None,
         lambda: sweep.backend.execute([Acquire("lock:a", "another/1", BRIEF_LEASE)]),
-        outages=UNANSWERED,  # a retry finds the lock free, and says that it was not held
     )

@@ -12,8 +12,8 @@ from dref_django.locks.inspection import lock_info
 from dref_django.management.commands.dref import Command
 from dref_django.management.dref import copy
 from dref_django.management.dref.console import exits
-from tests.faults.sweep.exceptions import CLEAN_UP, COMMAND, IN_PART, LEASE_END
-from tests.faults.sweep.outages import BRIEF_LEASE, UNANSWERED, InterruptibleMemory
+from tests.faults.sweep.exceptions import CLEAN_UP, COMMAND, IN_PART
+from tests.faults.sweep.outages import BRIEF_LEASE, InterruptibleMemory
 from tests.faults.sweep.states import flag_state, log_state, prepare_flag, ref_state, schedule_state, store_with_history
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed
@@ -88,8 +88,6 @@ def test_break(sweep):
         command("break", "a"),
         lambda: lock_info("a") is None,
         lambda: sweep.backend.execute([Acquire("lock:a", "another/1", BRIEF_LEASE)]),
-        allowed=LEASE_END,
-        outages=UNANSWERED,  # a retry finds the lock free, and says that it was not held
     )
 
 

@@ -5,11 +5,11 @@ from functools import partial
 import pytest
 from django.db.transaction import atomic
 
-from dref_django import Election, Partitions, Presence, ReadWriteLock, Semaphore, Unavailable, lock, once
+from dref_django import Election, Partitions, Presence, ReadWriteLock, Semaphore, lock, once
 from dref_django.core.commands import Acquire
 from dref_django.locks import inspection
-from tests.faults.sweep.exceptions import LEASE_END, LEAVE, ONCE
-from tests.faults.sweep.outages import BRIEF_LEASE, UNANSWERED
+from tests.faults.sweep.exceptions import LEAVE, ONCE, RELEASE
+from tests.faults.sweep.outages import BRIEF_LEASE
 from tests.fields.shop.models import Author
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -55,15 +55,12 @@ def test_lock_until_the_commit(sweep):
 def test_release(sweep, call):
     wanted = LOCKS["lock"]()
     handles = []
-
-    def release():
-        try:
-            call(wanted, "release", handles[-1])
-        except Unavailable:  # the caller still holds it
-            sweep.backend.come_back()
-            call(wanted, "release", handles[-1])
-
-    sweep(release, prepare=lambda: handles.append(call(wanted, "acquire")))
+    sweep(
+        lambda: call(wanted, "release", handles[-1]),
+        lambda: inspection.lock_info("a") is None,
+        lambda: handles.append(call(wanted, "acquire")),
+        allowed=RELEASE,
+    )
 
 
 def test_break_lock(sweep, call):
@@ -71,8 +68,6 @@ def test_break_lock(sweep, call):
         lambda: call(inspection, "break_lock", "a"),
         lambda: inspection.lock_info("a") is None,
         lambda: hold_elsewhere(sweep.backend, "a"),
-        allowed=LEASE_END,
-        outages=UNANSWERED,  # a retry finds the lock free, and says that it was not held
     )
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 
+from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.commands import ABSENT, check_name
 from dref_django.core.partial_work import cause_of
 from dref_django.exceptions import (
@@ -212,6 +213,7 @@ class AddCommand(BaseCommand):
         try:
             erase_history(name, options["using"], self.stderr)
         except (Unavailable, OutcomeUnknown) as error:  # after an error, a script would add the amount again
+            raise_if_fatal(error)
             self.stderr.write(
                 "Warning: the amount was added, but an old history could not be erased. The next change erases it. "
                 f"Cause: {cause_of(error)}"

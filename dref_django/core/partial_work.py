@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TypeVar
 
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 
 from .caught_errors import raise_if_fatal
+
+E = TypeVar("E", bound=Exception)
 
 
 @contextmanager
@@ -23,3 +26,11 @@ def after_first_change(done: str, name: str = "") -> Iterator[None]:
 def cause_of(error: BaseException) -> str:
     """Returns an error's message without "Nothing was changed", which is true only of the request that failed."""
     return str(error).replace(" Nothing was changed.", "")
+
+
+def with_message(error: E, message: str) -> E:
+    """Returns a copy of `error` with another message. The original stays as it is, because other callers may get it."""
+    own = type(error).__new__(type(error))  # not `copy.copy`: a backend's subclass may need other arguments
+    vars(own).update(vars(error))
+    own.args = (message,)
+    return own

@@ -9,7 +9,8 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dref_django.core.commands import Reply, Write
+from dref_django.backends.idempotency import new_idempotency_key
+from dref_django.core.commands import Delete, Reply, Write
 
 from .backlog import Backlog, Job
 
@@ -27,6 +28,10 @@ class QueuedMarker(Job):
     write: Write
     """Safe to repeat, because it never replaces a marker."""
     held: LockHandle
+    is_forgotten: bool = False
+    """Whether `forget()` was called. The marker is then deleted instead, because an attempt may have written it."""
+    is_deleting: bool = False
+    """Whether the last command was that deletion."""
 
 
 class QueuedMarkers(Backlog[QueuedMarker]):
@@ -35,12 +40,26 @@ class QueuedMarkers(Backlog[QueuedMarker]):
     def add(self, held: LockHandle, marker: Write) -> None:
         self._put(QueuedMarker(marker.name, is_retry=True, write=marker, held=held), held.ttl)
 
-    def _command(self, job: QueuedMarker) -> Write:
+    def forget(self, name: str) -> bool:
+        """Keeps the marker `name` from being recorded. Returns whether it was waiting. Any thread may call it."""
+        waiting = [job for job in self.jobs() if job.name == name and not job.is_forgotten]
+        for job in waiting:
+            job.is_forgotten = True
+        return bool(waiting)
+
+    def _command(self, job: QueuedMarker) -> Write | Delete:
+        job.is_deleting = job.is_forgotten
+        if job.is_deleting:
+            return Delete(job.name, op=new_idempotency_key())
         return job.write
 
     def _answered(self, job: QueuedMarker, reply: Reply, *, was_retry: bool) -> None:
+        if job.is_forgotten and not job.is_deleting:  # the marker may have arrived after the caller's own deletion
+            self._put(job, job.held.ttl)
+            return
         job.held.release_soon()
-        logger.info("dref: the success of once %r is now recorded", job.held.name)
+        if not job.is_deleting:
+            logger.info("dref: the success of once %r is now recorded", job.held.name)
 
     def _worth_retrying(self, jobs: list[QueuedMarker], now: float, error: Exception) -> list[QueuedMarker]:
         kept: list[QueuedMarker] = []

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
 from typing import Any
 
 from django.core import checks
-from django.db import connections
 
-from .caught_errors import raise_if_fatal, savepoint
+from .caught_errors import noting_breaks, raise_if_fatal
 
 
 def run_check(check: Callable[..., Iterable[checks.CheckMessage]], *args: Any) -> list[checks.CheckMessage]:
     """Runs a system check and returns its messages. If it raises, adds an Info message instead of failing.
 
     Checks call URL converters, managers and policies, which may need a request or tables that don't exist yet.
+    Only an error that has broken the caller's transaction is raised.
     """
     messages: list[checks.CheckMessage] = []
     try:
-        with ExitStack() as savepoints:
-            for connection in connections.all(initialized_only=True):
-                savepoints.enter_context(savepoint(connection.alias))
+        with noting_breaks():
             for message in check(*args):
                 messages.append(message)  # noqa: PERF402 -- the next one may raise
     except Exception as error:

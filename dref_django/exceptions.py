@@ -40,9 +40,8 @@ class OutcomeUnknown(DRefError):
 class Unavailable(DRefError):
     """The operation failed, usually because the backend couldn't be reached within `TIMEOUT`. Nothing was changed.
 
-    There are two exceptions. Redis can apply a change in part if its user lacks a required permission
-    (docs/operations/redis.md#permissions). A lock can stay taken while PostgreSQL's synchronous standby is down
-    (docs/operations/postgres.md#locks-when-the-server-restarts).
+    There are a few exceptions, such as a `once` job whose body has already succeeded. docs/reference/guarantees.md
+    lists them.
     """
 
 

@@ -28,7 +28,7 @@ from dref_django.backends import get_backend
 from tests.releases.stores import RELEASES, unpack
 
 WARM_UP: Final = 15
-TIMES: Final = 20
+TIMES: Final = 60
 PAUSE: Final = 0.02
 """Seconds between calls. On PostgreSQL, faster writes leave their NOTIFY to a thread, whose work overlaps the marks."""
 CALLS: Final = ("increment", "lock", "async increment", "async lock")

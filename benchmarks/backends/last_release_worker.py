@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
-from typing import Any
 
 import django
 from django.conf import settings
@@ -45,10 +44,6 @@ def main(tree: str, given: str, page_calls: str) -> None:
     )
     django.setup()
     visits = Counter("visits")
-    if options["DREF_BACKEND"]["BACKEND"] == "raft":
-        visits.increment()  # waits for the election
-        node: Any = import_module("dref_django.backends.raft.node.node")
-        node.TICK = 2.0  # or on a busy machine, most calls would include a tick
     loop = asyncio.new_event_loop()
     calls: dict[str, Callable[[], object]] = {
         "increment": visits.increment,

@@ -4,6 +4,7 @@ import pytest
 
 from dref_django.core.concurrency.backoff import Backoff
 from tests.faults.sweep.sweeping import Sweep
+from tests.support.own_logs import own_logs  # noqa: F401
 
 
 @pytest.fixture

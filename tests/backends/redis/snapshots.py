@@ -2,6 +2,8 @@
 
 import shutil
 
+from redis import ResponseError
+
 from tests.backends.redis.conftest import command
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -12,8 +14,19 @@ def fail_to_save(server):
     (server.dir / "dump.rdb").unlink(missing_ok=True)
     (server.dir / "dump.rdb").mkdir()
     command(server, "CONFIG", "SET", "save", "3600 1")
-    command(server, "BGSAVE", "SCHEDULE")
+    wait_until(lambda: starts_a_snapshot(server), "a snapshot to start", PATIENCE)
     wait_until(lambda: last_snapshot(server) == "err", "the snapshot to fail", PATIENCE)
+
+
+def starts_a_snapshot(server):
+    """Asks for a snapshot. The server refuses while it sends one to a new replica."""
+    try:
+        command(server, "BGSAVE", "SCHEDULE")
+    except ResponseError as error:
+        if "already in progress" not in str(error):
+            raise
+        return False
+    return True
 
 
 def save_again(server):

@@ -6,11 +6,12 @@ The renewal thread keeps each job's lock, so that nobody runs the job again, and
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Delete, Reply, Write
+from dref_django.core.concurrency.waker import Waker
 
 from .backlog import Backlog, Job
 
@@ -32,6 +33,8 @@ class QueuedMarker(Job):
     """Whether `forget()` was called. The marker is then deleted instead, because an attempt may have written it."""
     is_deleting: bool = False
     """Whether the last command was that deletion."""
+    deleted: Waker = field(default_factory=Waker)
+    """Set when the backend has answered that deletion."""
 
 
 class QueuedMarkers(Backlog[QueuedMarker]):
@@ -40,12 +43,16 @@ class QueuedMarkers(Backlog[QueuedMarker]):
     def add(self, held: LockHandle, marker: Write) -> None:
         self._put(QueuedMarker(marker.name, is_retry=True, write=marker, held=held), held.ttl)
 
-    def forget(self, name: str) -> bool:
-        """Keeps the marker `name` from being recorded. Returns whether it was waiting. Any thread may call it."""
-        waiting = [job for job in self.jobs() if job.name == name and not job.is_forgotten]
-        for job in waiting:
-            job.is_forgotten = True
-        return bool(waiting)
+    def forget(self, name: str) -> Waker | None:
+        """Queues the deletion of the marker `name` instead of its write. Any thread may call it.
+
+        Returns the event of that deletion, or None if the marker was not waiting.
+        """
+        for job in self.jobs():
+            if job.name == name and not job.is_forgotten:
+                job.is_forgotten = True
+                return job.deleted
+        return None
 
     def _command(self, job: QueuedMarker) -> Write | Delete:
         job.is_deleting = job.is_forgotten
@@ -54,11 +61,13 @@ class QueuedMarkers(Backlog[QueuedMarker]):
         return job.write
 
     def _answered(self, job: QueuedMarker, reply: Reply, *, was_retry: bool) -> None:
-        if job.is_forgotten and not job.is_deleting:  # the marker may have arrived after the caller's own deletion
+        if job.is_forgotten and not job.is_deleting:  # the marker was on its way when `forget()` was called
             self._put(job, job.held.ttl)
             return
         job.held.release_soon()
-        if not job.is_deleting:
+        if job.is_deleting:
+            job.deleted.set()
+        else:
             logger.info("dref: the success of once %r is now recorded", job.held.name)
 
     def _worth_retrying(self, jobs: list[QueuedMarker], now: float, error: Exception) -> list[QueuedMarker]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from dref_django.streams import hub, recent
 from dref_django.streams.cache_entry import CacheEntry, NearValue
 from dref_django.streams.near_cache import NearCache
 from dref_django.testing import ManualClock
+from tests.support.between_calls import between_calls
 from tests.support.callers import Caller
 from tests.support.kinds import installed
 from tests.support.processes import wait_until
@@ -299,3 +301,21 @@ def test_copy_of_a_value_that_is_no_longer_watched_follows_own_writes_and_expire
     cache.note("n", 20, 2, None)
     near = cache.released["n"].near
     assert [near.data_at(near.checked + seconds) for seconds in (4, 5)] == [3, None]
+
+
+def test_copy_that_a_ref_still_holds_misses_no_own_write_while_it_is_evicted() -> None:
+    cache = NearCache(ManualClock(), ordered=True, recheck=lambda *_: None)
+    entry = cache.entries["n"] = CacheEntry("n")
+    cache.move(entry, 1, 1, None)
+    versions, missed = itertools.count(2), []
+
+    def write_and_peek() -> None:
+        version = next(versions)
+        cache.note("n", version, version, None)
+        if entry.near is not None and entry.near.data != version:
+            missed.append(version)
+
+    with between_calls(write_and_peek):
+        cache.forget(entry)
+    assert "n" not in cache.entries
+    assert not missed

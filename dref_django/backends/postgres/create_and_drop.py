@@ -13,6 +13,7 @@ from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from dref_django.backends.base import Backend
+from dref_django.core.concurrency.weak_set import SharedWeakSet
 
 LONGEST_CHANGE: Final = 60.0
 """Seconds after which an open `NO_DB_ALIAS` connection counts as leaked and is ignored."""
@@ -21,7 +22,7 @@ CHECK: Final = 0.05
 """Seconds between two checks whether Django is still creating, cloning or dropping: it signals only the start."""
 
 
-_backends: weakref.WeakSet[Backend] = weakref.WeakSet()
+_backends: SharedWeakSet[Backend] = SharedWeakSet()
 _changes: list[tuple[weakref.ref[BaseDatabaseWrapper], float]] = []
 """Django's `NO_DB_ALIAS` connections, each with its expiry. Replaced, never mutated, because any thread may read it."""
 

@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends.identity.comparison import accept
-from dref_django.core.partial_work import after_first_change
-from dref_django.exceptions import Conflict, DRefError
+from dref_django.core.partial_work import after_first_change, cause_of, with_message
+from dref_django.exceptions import Conflict, DRefError, Unavailable
 from dref_django.monitoring.health import Health, State, check_all
 from dref_django.monitoring.ref_fields import settle_owner
 from dref_django.streams.hub import FeedStatus, get_hub
@@ -45,6 +45,9 @@ def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
         messages.info(request, _("There is nothing to accept any more."))
     except Conflict as error:
         messages.error(request, str(error))
+    except Unavailable as error:  # accepting takes several requests, so its "Nothing was changed" may be wrong
+        text = f"The data loss may have been accepted. Open the health page to be sure. Cause: {cause_of(error)}"
+        raise with_message(error, text) from error
     else:
         messages.success(request, _("The store was accepted."))
     return HttpResponseRedirect(layout.url("health"))

@@ -290,3 +290,20 @@ class TestDefaultNames:
 def test_mistakes_are_named(declare, said):
     with pytest.raises((TypeError, ValueError), match=said):
         declare()
+
+
+def test_async_generator_gets_a_warning(caplog):
+    async def events(request):
+        yield "hi"
+
+    limit("1/m")(events)
+    assert "because it is an async generator" in caplog.text
+
+
+def test_plain_generator_and_async_view_get_no_warning(caplog):
+    def items(request):  # django-ninja collects it for `response=list[...]`
+        yield 1
+
+    limit("1/m")(items)
+    limit("1/m")(awaiting)
+    assert not caplog.text

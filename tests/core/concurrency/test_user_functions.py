@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
-from dref_django import Counter, Election, Partitions, Semaphore, lock, once, schedule, transaction
+from dref_django import Counter, Election, Partitions, ReadWriteLock, Semaphore, lock, once, schedule, transaction
+from dref_django.backends import get_backend
 from dref_django.testing import isolate
+from tests.locks.outages import leases
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -17,6 +19,14 @@ GUARDS: dict[str, Callable[[Any], Any]] = {
     "once": once("report"),
     "transaction": transaction,
     "inner transaction": lambda function: transaction(lambda: [transaction(function)()]),
+}
+BLOCKS: dict[str, Callable[[], Any]] = {
+    "lock": lambda: lock("report"),
+    "semaphore": lambda: Semaphore("report", 2),
+    "read": lambda: ReadWriteLock("report").read(),
+    "write": lambda: ReadWriteLock("report").write(),
+    "lead": lambda: Election("report").lead(),
+    "once": lambda: once("report"),
 }
 CALLBACKS: dict[str, Callable[[Any], object]] = {
     "on_change": lambda callback: Counter("watched").on_change(callback),
@@ -59,6 +69,55 @@ def test_once_does_not_count_a_body_that_never_ran() -> None:
         with pytest.raises(TypeError):
             once("report").run(function)
     assert not once("report").done()
+
+
+@pytest.mark.parametrize("block", BLOCKS)
+def test_error_for_a_generator_names_a_block_that_streams(block):
+    def chunks():
+        with BLOCKS[block]() as held:
+            if held:
+                yield from "ab"
+
+    with pytest.raises(TypeError, match=r"a `with.* block inside the generator"):
+        BLOCKS[block]()(rows)()
+    stream = chunks()
+    assert next(stream) == "a"
+    assert leases(get_backend())
+    assert list(stream) == ["b"]
+    assert not leases(get_backend())
+
+
+@pytest.mark.parametrize("block", BLOCKS)
+async def test_error_for_an_async_generator_names_a_block_that_streams(block):
+    async def chunks():
+        async with BLOCKS[block]() as held:
+            if held:
+                yield "a"
+                yield "b"
+
+    with pytest.raises(TypeError, match=r"`async with` block inside the generator"):
+        BLOCKS[block]()(chunks)()
+    stream = chunks()
+    assert await anext(stream) == "a"
+    assert leases(get_backend())
+    assert [chunk async for chunk in stream] == ["b"]
+    assert not leases(get_backend())
+
+
+def test_error_of_once_for_a_generator_says_to_test_the_turn():
+    with pytest.raises(TypeError, match="if turn:"):
+        once("report").run(rows)
+
+
+def test_error_of_a_transaction_for_a_generator_names_a_form_that_streams():
+    def chunks():
+        while True:
+            yield transaction(lambda: Counter("sent").increment())()
+
+    with pytest.raises(TypeError, match="let the generator call a decorated function"):
+        transaction(chunks)
+    next(chunks())
+    assert Counter("sent").get() == 1
 
 
 def test_generator_cannot_be_scheduled() -> None:

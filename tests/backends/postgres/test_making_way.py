@@ -68,11 +68,17 @@ def test_listener_stays_away_for_as_long_as_the_change_goes_on(
         event_loop.submit(listening.ups(2)).result()
 
 
-def test_listener_does_not_even_try_to_connect_during_the_change(through, backend, database, monkeypatch):
-    answers = looks(monkeypatch)
-    with database_change(database), in_background(backend, ups=0):
-        wait_for_two_looks(answers)
-        assert through.accepted == 1, "only Django's connection"
+class TestOnOwnDatabase:
+    @pytest.fixture
+    def database(self, own_postgres_tables):
+        """The proxy would also count the connections of an earlier test's backend on the shared database."""
+        return Database(own_postgres_tables)
+
+    def test_listener_does_not_even_try_to_connect_during_the_change(self, through, backend, database, monkeypatch):
+        answers = looks(monkeypatch)
+        with database_change(database), in_background(backend, ups=0):
+            wait_for_two_looks(answers)
+            assert through.accepted == 1, "only Django's connection"
 
 
 def test_listener_that_was_connecting_makes_way_too(

@@ -57,7 +57,8 @@ def declare_class(owner: type[Any]) -> None:
 
 def declared_classes() -> dict[str, type[Any]]:
     """Returns the classes that have refs as attributes, by their dotted paths."""
-    return dict(_classes.copy())
+    references = _classes.valuerefs()  # not `copy()`, which fails if another thread declares a class meanwhile
+    return {each.key: owner for each in references if (owner := each()) is not None}
 
 
 def known_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | None:

@@ -15,6 +15,7 @@ from dref_django.fields.lifecycle import early_writes
 from dref_django.fields.mirror.flusher import Flusher
 from dref_django.locks import read_write
 from dref_django.locks.backlog import Backlog, Job
+from dref_django.refs import declared
 from dref_django.testing import isolate
 from tests.support.between_calls import between_calls
 
@@ -118,3 +119,16 @@ def test_queued_jobs_are_listed_while_another_thread_adds_one():
 
     job = Job("first", is_retry=False)
     assert Backlog.jobs(SimpleNamespace(_new=WithoutGil([job]), _shards={})) == [job]
+
+
+def test_classes_are_listed_while_another_thread_declares_some(monkeypatch):
+    monkeypatch.setattr(declared, "_classes", type(declared._classes)())
+    made = []
+
+    def declare():
+        made.append(type(f"Settings{len(made)}", (), {}))
+        declared.declare_class(made[-1])
+
+    declare()
+    with between_calls(declare):
+        assert made[0] in declared.declared_classes().values()

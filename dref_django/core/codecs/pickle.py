@@ -5,6 +5,8 @@ from __future__ import annotations
 import pickle
 from typing import Final
 
+from dref_django.core.time_limits import raise_if_time_limit
+
 from .errors import Refused, a_kind
 from .scalars import TEXT
 
@@ -23,11 +25,13 @@ class PickleCodec:
         try:
             return pickle.dumps(value, protocol=PROTOCOL)
         except Exception as error:  # user classes may raise anything from their hooks
+            raise_if_time_limit(error)
             raise Refused(f"cannot pickle {a_kind(value)}: {error}") from error
 
     def decode(self, data: bytes) -> object:
         try:
             value: object = pickle.loads(data)  # noqa: S301 -- the project asked for pickle by name
         except Exception as error:
+            raise_if_time_limit(error)
             raise Refused(f"the stored {len(data)} bytes cannot be unpickled: {error}") from error
         return value

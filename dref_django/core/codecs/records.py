@@ -11,6 +11,8 @@ import typing
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, get_args, get_origin
 
+from dref_django.core.time_limits import raise_if_time_limit
+
 from .converter import Conversion, Converter, UnsupportedAnnotation, converter_of
 from .errors import Refused, key_step
 
@@ -69,6 +71,7 @@ class RecordType:
         try:
             made = self.kind(**found)
         except Exception as error:  # a __post_init__ that validates
+            raise_if_time_limit(error)
             raise Refused(f"{self.title} does not accept the stored value: {error}") from error
         for name, value in late.items():
             object.__setattr__(made, name, value)
@@ -111,6 +114,7 @@ def fields_of(kind: type[Any]) -> Iterator[tuple[str, Any, bool]]:
     try:
         hints = typing.get_type_hints(kind, include_extras=True)
     except Exception as error:  # whatever an annotation raises when it is evaluated
+        raise_if_time_limit(error)
         raise UnsupportedAnnotation(f"the annotations of {kind.__qualname__} cannot be resolved: {error}") from error
     if dataclasses.is_dataclass(kind):
         for name, hint in hints.items():

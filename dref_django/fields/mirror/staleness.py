@@ -13,6 +13,7 @@ from dref_django.backends import settings as conf
 from dref_django.backends.flows import is_in_loop
 from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.commands import Inspect
+from dref_django.core.time_limits import raise_if_time_limit
 
 from .columns import Columns
 
@@ -50,6 +51,7 @@ def _warn_unless_flushed(columns: Columns) -> None:
         is_flushed = _is_flushed(columns)
     except Exception as error:  # also from the project's DREF_FIELD_NAMESPACE. The query itself needs no backend.
         raise_if_fatal(error)
+        raise_if_time_limit(error)
         logger.debug("dref: cannot tell whether the column of %s is updated", columns.field, exc_info=True)
         return
     if not is_flushed:

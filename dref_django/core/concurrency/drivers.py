@@ -7,6 +7,7 @@ written once for sync and async callers.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
 from typing import Any, TypeVar
 
 W = TypeVar("W")
@@ -27,6 +28,9 @@ def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
     except StopIteration as stop:
         result: R = stop.value
         return result
+    except BaseException:
+        close_interrupted(steps)
+        raise
 
 
 async def arun(steps: Generator[W, Any, R], get: Callable[[W], Awaitable[Any]]) -> R:
@@ -43,3 +47,15 @@ async def arun(steps: Generator[W, Any, R], get: Callable[[W], Awaitable[Any]]) 
     except StopIteration as stop:
         result: R = stop.value
         return result
+    except BaseException:
+        close_interrupted(steps)
+        raise
+
+
+def close_interrupted(steps: Generator[Any, Any, Any]) -> None:
+    """Lets a generator clean up now, if a task's time limit has struck between two of its steps.
+
+    The limit's traceback would keep it from being collected, and so keep the locks that it has taken.
+    """
+    with suppress(RuntimeError):  # its clean-up has yielded another step
+        steps.close()

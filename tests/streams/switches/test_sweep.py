@@ -1,0 +1,34 @@
+"""Runs the sweep in a process of its own: one small scenario, or with `THOROUGH=1` all of them."""
+
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.effort import THOROUGH
+from tests.support.examples import ROOT
+
+from .scenarios import SCENARIOS
+
+thorough = [pytest.mark.trial, pytest.mark.skipif(not THOROUGH, reason="runs with THOROUGH=1")]
+
+
+def python(*arguments):
+    return subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(
+    "chosen", ["peek connect: close | connect", *(pytest.param(topic, marks=thorough) for topic in SCENARIOS)]
+)
+def test_only_the_known_faults_occur(chosen):
+    done = python("-m", __package__, chosen)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.trial
+def test_a_failure_prints_a_command_that_repeats_it():
+    failed = python("-m", __package__, ": increment | count_and_show")  # a known fault, with its threads swapped
+    repeated = python(*shlex.split(failed.stdout.split("repeat with: python")[1]))
+    assert failed.returncode == repeated.returncode == 1
+    assert "FAILED: a counted row missed a write of this process, in 1 schedules" in repeated.stdout

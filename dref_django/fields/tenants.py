@@ -23,7 +23,6 @@ from dref_django.backends import settings as conf
 from dref_django.backends.flows import is_in_loop
 from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.hooks import async_tenant
-from dref_django.core.time_limits import raise_if_time_limit
 from dref_django.exceptions import InvalidName
 
 from .databases.aliases import naming_alias
@@ -144,7 +143,6 @@ def differs_in_tenants(namespace: Namespace, model: type[models.Model], alias: s
         return _ask_in(_ANY_TENANT, namespace, model, alias) != _ask_in(public(), namespace, model, alias)
     except Exception as error:  # the function has looked that tenant up
         raise_if_fatal(error)
-        raise_if_time_limit(error)
         return True
 
 

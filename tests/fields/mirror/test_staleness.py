@@ -19,6 +19,7 @@ from tests.management.conftest import dref
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
+from tests.support.strikes import TimeLimit, strike_next_request
 
 pytestmark = pytest.mark.django_db(
     databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
@@ -188,3 +189,10 @@ def test_migrate_says_how_to_fill_a_column_that_it_adds_to_an_existing_table(tmp
         assert manage("migrate", verbosity=0) == ""
         assert "dref mirror" not in manage("migrate shop zero") + manage("migrate")
     """)
+
+
+def test_time_limit_of_the_job_ends_the_check(row, monkeypatch):
+    row.hot.set(True)
+    strike_next_request(monkeypatch)
+    with pytest.raises(TimeLimit):
+        Article.objects.filter(hot=True)

@@ -2,5 +2,5 @@
 
     python -m tests.streams.switches [TOPIC or SCENARIO ...]
 
-Begin with `scenarios.py`. A schedule has one pause, so the sweep misses a race that needs two, or one within a line.
+Begin with `scenarios.py`. A schedule has one pause, so the sweep misses races that need two, and most within a line.
 """

@@ -58,8 +58,8 @@ class Checks(logging.Handler):
             self.require(value >= written, f"{kind} missed a write of this process")
 
     def at_each_line(self):
-        """Checks the copy that one more thread would get from `peek()` right now."""
-        entry = self.hub.entries.get(self.ref_name)
+        """Checks the copy that one more thread would get right now, from `peek()` or from a row in an outage."""
+        entry = self.hub.entries.get(self.ref_name) or self.hub.released.get(self.ref_name)
         if entry is not None and entry.near is not None and self.only_increments:
             self.require((entry.near.data or 0) >= self.written, "the near cache is behind a write of this process")
 

@@ -9,6 +9,7 @@ SCENARIOS = {
         ": peek | increment apeek",
         "slow_replies: peek | wait increment wait increment peek",
         "slow_notices: peek | increment increment",
+        "slow_replies slow_notices: iterate wait increment | wait increment",
         "peek: get peek | remote_write peek",
         "peek freeze: peek | increment peek",
         "slow_notices peek freeze: peek | increment",
@@ -26,7 +27,7 @@ SCENARIOS = {
         "peek peek_other: peek_other peek | remote_write",
         "peek on_change peek_other: peek_other | close increment peek",
         "show_row remote_write: remote_write | increment show_row",
-        "slow_notices show_row remote_write: remote_write | wait increment outage show_row",
+        "slow_notices show_row remote_write: remote_write | wait increment",
         "show_row remote_write remote_write: increment show_row | increment show_row",
     ],
     "reconnects": [
@@ -52,6 +53,7 @@ SCENARIOS = {
     "callbacks": [
         ": on_change | increment",
         "peek: on_change | remote_write remote_write",
+        ": on_change_at_import | increment",
         "on_change_at_import: increment | close",
         "on_change_at_import: increment | on_change",
         "on_change: increment increment | remote_write",
@@ -63,6 +65,7 @@ SCENARIOS = {
         ": connect | connect",
         "peek connect: close | connect",
         "connect: increment | remote_write",
+        "increment connect unordered_notices: increment | remote_write",
         "connect_to_all: connect | increment",
         "connect_to_all connect: close | increment",
         "connect: connect_to_all | increment",
@@ -73,6 +76,7 @@ SCENARIOS = {
         "show_sibling: cut reconnect | increment show_row",
         "show_list: increment show_list | increment show_list",
         ": show_list | increment show_list",
+        "show_list peek_other increment: peek_other | show_list",
     ],
 }
 

@@ -61,7 +61,7 @@ class Run:
         for name in set_up:
             self._in_threads(set_up=partial(self._take, [name]))
         scheduler.order = self.order
-        scheduler.tracer = lambda frame, *_: self._trace if traced_path(frame.f_code.co_filename) else None
+        scheduler.tracer = self._trace_call
         self._in_threads(A=partial(self._take, first), B=partial(self._take, second))
         scheduler.tracer = None
         self._in_threads(checks=self._check_outcome)
@@ -89,10 +89,17 @@ class Run:
             self.steps.close()
         self.check.nothing_is_left()
 
+    def _trace_call(self, frame, *_):
+        if frame.f_code.co_filename == "<string>" and traced_path(frame.f_back.f_code.co_filename):
+            self._trace(frame.f_back, "line", None)  # the call of a dataclass or named tuple interrupts that line
+        return self._trace if traced_path(frame.f_code.co_filename) else None
+
     def _trace(self, frame, event, _):
         if event != "line":
             return
         self.check.at_each_line()
+        if self.pause and f":{frame.f_lineno}:" not in self.pause:  # only to save time
+            return
         runner = scheduler.current
         place = f"{runner.name}:{traced_path(frame.f_code.co_filename)}:{frame.f_lineno}"
         self._passes[place] += 1

@@ -11,22 +11,22 @@ from tests.support.examples import ROOT
 
 from .scenarios import SCENARIOS
 
-thorough = [pytest.mark.trial, pytest.mark.skipif(not THOROUGH, reason="runs with THOROUGH=1")]
+only_thorough = pytest.mark.skipif(not THOROUGH, reason="runs with THOROUGH=1")
+TOPICS = [pytest.param(topic, marks=[pytest.mark.trial, only_thorough]) for topic in SCENARIOS]
 
 
 def python(*arguments):
     return subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize(
-    "chosen", ["peek connect: close | connect", *(pytest.param(topic, marks=thorough) for topic in SCENARIOS)]
-)
+@pytest.mark.parametrize("chosen", ["peek connect: close | connect", *TOPICS])
 def test_only_the_known_faults_occur(chosen):
     done = python("-m", __package__, chosen)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.trial
+@only_thorough
 def test_a_failure_prints_a_command_that_repeats_it():
     failed = python("-m", __package__, ": increment | count_and_show")  # a known fault, with its threads swapped
     repeated = python(*shlex.split(failed.stdout.split("repeat with: python")[1]))

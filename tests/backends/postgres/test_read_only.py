@@ -13,6 +13,9 @@ from tests.backends.postgres.roles import role  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 
+ALIAS = "read_only"
+"""On the default alias, a log of an earlier test may still be declared. The check would then try an Append."""
+
 
 @pytest.fixture
 def alter(request, postgres_server, own_postgres_tables):
@@ -24,12 +27,12 @@ def alter(request, postgres_server, own_postgres_tables):
             admin.execute(f"ALTER DATABASE {name} {change}")
 
         alter("SET default_transaction_read_only = on")
-        with installed(make("postgres", request, options={"DATABASE_ALIAS": own_postgres_tables})):
+        with installed(make("postgres", request, alias=ALIAS, options={"DATABASE_ALIAS": own_postgres_tables}), ALIAS):
             yield alter
 
 
 def problems():
-    found = health.check(timeout=PATIENCE)
+    found = health.check(ALIAS, timeout=PATIENCE)
     assert found.state != "DOWN", found.reasons
     return [each.reason for each in found.findings if each.probe.name == "writes"]
 

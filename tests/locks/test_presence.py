@@ -18,12 +18,14 @@ from dref_django.core.commands import Command, Inspect, Renew, Reply, Scan, Scan
 from dref_django.locks.inspection import break_lock
 from dref_django.locks.presence import PresenceChange
 from dref_django.locks.presence_publisher import GROUP, lease_of, publisher_of
+from dref_django.locks.renewal import renewer_of
 from dref_django.testing import ManualClock, isolate
 from tests.support.callers import Caller
 from tests.support.children import PATIENCE, Child
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER
 from tests.support.processes import wait_until
+from tests.support.scripted import ScriptedBackend, settle
 from tests.support.shared_clock import SharedClock
 
 TTL = 1.0
@@ -359,6 +361,17 @@ class TestBackEndAway:
         with isolate():
             assert Presence("room").list() == {}
         assert "presence could not be written" not in caplog.text
+
+
+def test_lease_that_arrives_after_its_backend_was_discarded_is_not_renewed():
+    with installed(ScriptedBackend()) as backend:
+        backend.answering.shut()
+        joined = publisher_of(backend, FOR_EVER).join("room", "alice", {})
+        settle()
+    backend.answering.open()
+    with pytest.raises(Unavailable, match="the settings changed"):
+        joined.result(PATIENCE)
+    assert renewer_of(backend).count() == 0
 
 
 def test_page_of_the_docs_runs() -> None:

@@ -28,8 +28,8 @@ class PostgresFeed:
         self._listener = listener
 
     async def run(self) -> None:
-        await _on_background_loop(self._listener.attach(self))
         try:
+            await _on_background_loop(self._listener.attach(self))
             await asyncio.Event().wait()
         finally:
             self._listener.detach(self)

@@ -17,7 +17,7 @@ from dref_django.core.commands import Acquire, Add, Delete, Expire, Notice, Patc
 from dref_django.core.splices import make_splice
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
 from tests.backends.sleeping import sleep_while_listening
-from tests.support.listening import Listening, until
+from tests.support.listening import Listening, Recorder, until
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
 
@@ -358,3 +358,18 @@ async def test_lost_notices_are_announced_as_a_new_beginning(make_backend: MakeB
         database.sql("SELECT pg_notify(%s, %s)", channel, payload)
         await listening.ups(2)
         assert listening.heard.downs == []
+
+
+def test_feed_that_is_cancelled_while_it_starts_is_detached(backend):
+    backend.execute([Acquire("lock:a", f"{backend.node_id()}/1", 60_000_000)])  # the listener is connected now
+    heard = Recorder()
+
+    async def start_and_cancel():
+        running = asyncio.create_task(backend.feed(heard).run())
+        await asyncio.sleep(0)  # it waits for the reply to LISTEN
+        running.cancel()
+        await asyncio.wait([running])
+        backend.listener.wake(Wake("lock:a", "nobody"))
+
+    event_loop.submit(start_and_cancel()).result(PATIENCE)
+    assert heard.wakes == []

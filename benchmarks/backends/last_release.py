@@ -1,4 +1,4 @@
-"""Do an increment, a free lock and the page of a new row cost more than in the last release?
+"""Do an increment, a free lock, a flag, a tracked save and the page of a new row cost more than in the last release?
 
 valgrind counts the instructions and strace the system calls, of all our threads. Needs Linux and both programs.
 """
@@ -38,6 +38,7 @@ PAGES: Final = (
     "page with 1 of 3 counters",
     "page with 3 of 3 counters",
 )
+ROWS: Final = ("flag check", "tracked save", "tracked save in atomic", "lock in atomic")
 WORKER: Final = Path(__file__).with_name("last_release_worker.py")
 VALGRIND: Final = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid")
 TOTAL: Final = re.compile(r"(?m)^totals: (\d+)")
@@ -58,8 +59,8 @@ class Site(NamedTuple):
 SITES: Final = {
     "Raft, in the node's process": Site("raft", 1, CALLS + PAGES),
     "Raft, from another process": Site("raft", 2, CALLS),
-    "Redis": Site("redis", 1, ("increment", *PAGES)),
-    "PostgreSQL": Site("postgres", 1, CALLS + PAGES),
+    "Redis": Site("redis", 1, ("increment", "lock", *ROWS, *PAGES)),
+    "PostgreSQL": Site("postgres", 1, CALLS + ROWS + PAGES),
 }
 
 

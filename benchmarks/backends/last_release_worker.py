@@ -55,6 +55,7 @@ def main(tree: str, given: str, page_calls: str) -> None:
     if int(page_calls):
         base.LONGEST_BLOCK = 60  # type: ignore[misc]  # under valgrind, a page can take longer than a template waits
         calls |= import_module(settings.ROOT_URLCONF).pages(int(page_calls))
+        calls |= import_module("last_release_rows").calls(take_lock)
     for line in sys.stdin:
         calls[line.strip()]()
         print(flush=True)

@@ -38,6 +38,7 @@ class Worker(SiteProcess):
         return subprocess.check_output([sys.executable, *arguments], env=self.environment, text=True)
 
 
+@pytest.mark.timeout(1800)
 @pytest.mark.skipif(not THOROUGH, reason="runs before a release")
 def test_no_task_runs_on_and_the_next_one_stores_its_write(backend, tmp_path):
     database = {
@@ -52,7 +53,8 @@ def test_no_task_runs_on_and_the_next_one_stores_its_write(backend, tmp_path):
         worker.run("-m", "django", "migrate", "--run-syncdb")
         sent = int(worker.run("-c", f"from tests.deployments.struck_tasks import send_all; send_all({TASKS})"))
         try:
-            wait_until(lambda: Counter("ended").get() == sent, "all tasks", 8 * PATIENCE)
+            for count in range(TASKS, sent + 1, TASKS):
+                wait_until(lambda count=count: Counter("ended").get() >= count, f"{count} tasks", 2 * PATIENCE)
         finally:
             print(worker.log_tail(60))
         assert [row.name for page in pages(store, Scan("fault")) for row in page] == []

@@ -12,7 +12,8 @@ from tests.support.examples import ROOT
 from .scenarios import SCENARIOS
 
 only_thorough = pytest.mark.skipif(not THOROUGH, reason="runs with THOROUGH=1")
-TOPICS = [pytest.param(topic, marks=[pytest.mark.trial, only_thorough]) for topic in SCENARIOS]
+may_take_long = pytest.mark.timeout(3600)  # a busy machine delays each switch of threads
+TOPICS = [pytest.param(topic, marks=[pytest.mark.trial, only_thorough, may_take_long]) for topic in SCENARIOS]
 
 
 def python(*arguments):

@@ -7,6 +7,7 @@ from tests.settings import DATABASES, SECRET_KEY  # noqa: F401
 
 ALLOWED_HOSTS = ["*"]
 INSTALLED_APPS = ["dref_django"]
+MIDDLEWARE = ["django.middleware.gzip.GZipMiddleware"]
 ROOT_URLCONF = "tests.deployments.streaming_site"
 DREF_BACKEND = json.loads(os.environ["DREF_SITE_BACKEND"])
 LOGGING = {

@@ -38,7 +38,8 @@ class StreamingServer(WebServer):
     def answer(self, view, user, then, words=1):
         """Yields the response, and then disconnects."""
         with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)) as connection:
-            connection.request("GET", f"/{self._protocol}/{view}/?user={user}&then={then}&words={words}")
+            url = f"/{self._protocol}/{view}/?user={user}&then={then}&words={words}"
+            connection.request("GET", url, headers={"Accept-Encoding": "gzip"})  # the answer must stay uncompressed
             with connection.getresponse() as response:
                 assert response.status == 200, self.log_tail(60)
                 yield response

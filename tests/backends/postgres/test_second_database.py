@@ -46,6 +46,7 @@ from dref_django import Flag
 
 Flag("sale").peek()
 print(*(Client().get("/1/").text for _ in range(2)))
+print(Client().get("/1/", headers={"DRef-Refresh": "1"}).text)
 with connection.cursor() as cursor:
     cursor.execute("SELECT datname FROM pg_stat_activity WHERE query ~ '^LISTEN'")
     print(*{name for (name,) in cursor.fetchall()})
@@ -81,7 +82,7 @@ def test_counters_move_to_a_database_in_which_no_worker_listens(tmp_path):
         deploy(backends, example)
         manage(*migrate)
         manage(*copy, "--once")
-        assert manage("shell", "-v", "0", "-c", VISIT).split() == ["6", "7", "postgres"]
+        assert manage("shell", "-v", "0", "-c", VISIT).split() == ["6", "7", "7", "postgres"]
         manage(*copy, "--forget")
         manage("migrate")
         assert "No problems found." in manage("shell", "-c", DOCTOR)

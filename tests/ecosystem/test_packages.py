@@ -7,25 +7,28 @@ from collections.abc import Iterator
 from importlib import import_module
 from importlib.metadata import version
 
+import django_filters
 import factory
 import pytest
 import reversion
 import tablib
 from django.contrib.auth.models import User
 from django.core import checks
+from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
 from django.db import models
+from django.db.models.signals import post_save
 from django.test import Client
 from django.test.utils import isolate_apps
 from import_export import fields, resources, widgets
 from simple_history.models import HistoricalRecords
 
-from dref_django import backends
+from dref_django import Counter, backends
 from dref_django.core.commands import Read
 from dref_django.fields import DRefCounterField
 from dref_django.fields.checks import check_fields
 from dref_django.testing import isolate
-from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project
+from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project, Sign
 from tests.ecosystem.tenant_site import example
 from tests.fields.counted import sent
 from tests.support.processes import ROOT
@@ -75,6 +78,34 @@ class TestImportExport:
         book.reactions.set({"wow": 1})
         resource.import_data(exported, raise_errors=True)
         assert book.reactions.get() == {}
+
+    @pytest.mark.django_db(transaction=True)
+    def test_admins_preview_counts_unless_the_increment_waits_for_the_commit(self, admin_client, request):
+        at_once = Counter("at-once")
+        at_commit = Counter("at-commit")
+
+        def count(**_):
+            at_once.increment()
+            at_commit.on_commit().increment()
+
+        post_save.connect(count, Book, weak=False)
+        request.addfinalizer(lambda: post_save.disconnect(count, Book))
+        upload = {"format": "0", "resource": "0", "import_file": SimpleUploadedFile("books.csv", b"id,title\n,a\n")}
+        preview = admin_client.post("/admin/library/book/import/", upload)
+        assert (at_once.get(), at_commit.get()) == (1, 0)
+        admin_client.post("/admin/library/book/process_import/", preview.context["confirm_form"].initial)
+        assert (at_once.get(), at_commit.get(), Book.objects.count()) == (2, 1, 1)
+
+    def test_numeric_cell_needs_a_char_widget_to_become_a_string(self):
+        sheet = tablib.Dataset().load(tablib.Dataset([12], headers=["text"]).xlsx, "xlsx")
+        plain = resources.modelresource_factory(Sign)
+        assert plain().import_data(sheet).totals["new"] == 0
+
+        class SignResource(plain):
+            text = fields.Field("text", "text", widget=widgets.CharWidget())
+
+        SignResource().import_data(sheet, raise_errors=True)
+        assert Sign.objects.get().text.get() == "12"
 
     def test_admin_exports(self, book: Book, client: Client) -> None:
         client.force_login(User.objects.create_superuser("a"))
@@ -133,6 +164,16 @@ class TestRestFramework:
 def test_django_filter_filters_by_the_mirrored_column(book: Book, client: Client) -> None:
     Book.objects.update(score_mirror=9)
     assert [len(client.get(f"/rest/books/?score_mirror__gte={least}").json()) for least in (9, 10)] == [1, 0]
+
+
+def test_django_filter_takes_all_fields_only_if_ref_fields_are_excluded():
+    def filters(**options):
+        meta = type("Meta", (), {"model": Post, "fields": "__all__", **options})
+        return list(type("PostFilter", (django_filters.FilterSet,), {"Meta": meta}).base_filters)
+
+    with pytest.raises(AssertionError, match="likes"):
+        filters()
+    assert filters(exclude=["likes"]) == ["title"]
 
 
 def test_ninja_shows_values(book: Book, client: Client) -> None:

@@ -5,7 +5,9 @@ import re
 import pytest
 from django.contrib.auth.forms import AuthenticationForm
 from django.contrib.auth.models import User
+from django.http import HttpResponse
 
+from dref_django import Limit, client_address, limit
 from tests.support.examples import ROOT, run_examples
 
 
@@ -34,3 +36,15 @@ def test_the_key_for_logins_normalises_only_the_start_of_a_long_name(login_key):
     """Normalising sorts combining marks, in quadratic time. Here it would move the last one to the front."""
     name = "x" + "\u0301" * 1000
     assert login_key(name + "\u0316") == login_key(name)
+
+
+@pytest.mark.usefixtures("clock")
+def test_an_ipv6_visitor_is_reset_by_client_address_but_not_by_remote_addr(rf):
+    logins = Limit("logins", "1/m")
+    view = limit(logins)(lambda request: HttpResponse())
+    request = rf.post("/", REMOTE_ADDR="2001:db8::1")
+    assert view(request).status_code == 200
+    logins.reset(request.META["REMOTE_ADDR"])
+    assert view(request).status_code == 429
+    logins.reset(client_address(request))
+    assert view(request).status_code == 200

@@ -10,7 +10,7 @@ from django.core.management import call_command
 from django.db import connection, models
 from django_multitenant import views
 from django_multitenant.models import TenantModel
-from django_multitenant.utils import get_current_tenant
+from django_multitenant.utils import get_current_tenant, set_current_tenant
 
 from dref_django import track
 from dref_django.asgi import get_asgi_application
@@ -60,9 +60,18 @@ class InCoroutine(AsyncPolicy):
         return await Ticket.objects.filter(pk=pk_in(ref_name)).aexists()
 
 
-async def by_socket(browser):
-    cookie = f"sessionid={browser.cookies['sessionid'].value}"
-    async with Client(application=get_asgi_application(), cookie=cookie) as client:
+def with_token_of(user):
+    """Returns the site behind a Channels middleware that sets the user and the tenant."""
+
+    async def application(scope, receive, send):
+        set_current_tenant(Account(pk=user.pk))
+        await get_asgi_application()({**scope, "user": user}, receive, send)
+
+    return application
+
+
+async def by_socket(application, cookie=""):
+    async with Client(application=application, cookie=cookie) as client:
         await client.expect("hello")
         written = []
         for pk in (1, 2):
@@ -75,16 +84,22 @@ async def by_socket(browser):
         return {"written": written, "watched": [await client.value(name) for name in message["names"]]}
 
 
-def visit(user):
+def visit_with_token(user):
+    return asyncio.run(by_socket(with_token_of(user)))
+
+
+def visit_with_session(user):
     browser = test.Client()
     browser.force_login(user)
-    found = asyncio.run(by_socket(browser))
+    cookie = f"sessionid={browser.cookies['sessionid'].value}"
+    found = asyncio.run(by_socket(get_asgi_application(), cookie))
     poller = Poller(*COLUMNS, browser=browser)
     poller.poll()
     return {**found, "polled": list(poller.values.values())}
 
 
-def main(policies):
+def main(policies, has_token):
+    visit = visit_with_token if has_token else visit_with_session
     views.get_tenant = lambda request: Account(pk=request.user.pk)  # the package's way to configure its middleware
     track(Ticket, live=["title"])
     call_command("migrate", verbosity=0)

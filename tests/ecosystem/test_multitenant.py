@@ -25,7 +25,7 @@ settings.configure(
 django.setup()
 logging.disable(logging.WARNING)  # denials are expected
 from tests.ecosystem.multitenant_site import main
-main(%r)
+main(%r, has_token=%r)
 """
 
 
@@ -33,9 +33,16 @@ main(%r)
     ("uses_asgiref", "policies"), [(False, ["ByManager", "WithoutQuery"]), (True, ["ByManager", "InCoroutine"])]
 )
 def test_tenant_gets_only_its_own_values_by_socket_and_by_poll(tmp_path, uses_asgiref, policies):
-    output = run_python(PROGRAM % (str(tmp_path / "db"), uses_asgiref, policies))
+    output = run_python(PROGRAM % (str(tmp_path / "db"), uses_asgiref, policies, False))
     expected = [
         {"written": [1], "watched": ["of ann"], "polled": ["of ann"]},
         {"written": [2], "watched": ["of bob"], "polled": ["of bob"]},
     ]
+    assert json.loads(output.splitlines()[-1]) == dict.fromkeys(policies, expected)
+
+
+def test_policy_sees_the_tenant_that_channels_middleware_has_set(tmp_path):
+    policies = ["ByManager", "WithoutQuery", "InCoroutine"]
+    output = run_python(PROGRAM % (str(tmp_path / "db"), True, policies, True))
+    expected = [{"written": [1], "watched": ["of ann"]}, {"written": [2], "watched": ["of bob"]}]
     assert json.loads(output.splitlines()[-1]) == dict.fromkeys(policies, expected)

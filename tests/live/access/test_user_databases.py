@@ -1,0 +1,137 @@
+"""Users with one key are two people in the databases of two tenants, and one person in a database and its replica."""
+
+# ruff: noqa: F811 -- the fixtures are imported
+
+import asyncio
+
+import pytest
+from asgiref.local import Local
+from asgiref.sync import sync_to_async
+from django.contrib.auth.models import User
+from django.db import connections
+
+from dref_django.asgi import get_asgi_application
+from dref_django.live.policy import AsRendered
+from tests.live.access.handshakes import install  # noqa: F401
+from tests.live.access.rendered_site import SiteVisitor, _site  # noqa: F401
+from tests.live.client import TIMEOUT, Client
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.django_db(transaction=True, databases=["default", "pg"])]
+
+current = Local()
+
+
+class UsersByTenant:
+    """A router that reads users from the current database. Sessions stay in the default one."""
+
+    def db_for_read(self, model, **_):
+        return getattr(current, "database", None) if model is User else None
+
+
+class UsersInReplicas(UsersByTenant):
+    def allow_relation(self, first, second, **_):
+        return True
+
+
+class Recording(AsRendered):
+    """Allows everything, and notes for each name the users that it is asked about."""
+
+    needs_middleware = False
+
+    def __init__(self):
+        self.users = {"test.first": asyncio.Queue(), "test.second": asyncio.Queue()}
+        self.loop = asyncio.get_running_loop()
+
+    def allows(self, user, ref_name, action):
+        self.loop.call_soon_threadsafe(self.users[ref_name].put_nowait, user.get_username())
+        return True
+
+    async def usernames(self, client, name="test.first"):
+        """Watches `name`, and returns the usernames of the first question and of two rechecks."""
+        await client.watch(name)
+        async with asyncio.timeout(TIMEOUT):
+            return {await self.users[name].get() for _ in range(3)}
+
+
+@pytest.fixture
+async def policy(_site, settings, limits):
+    limits(RECHECK=0.05)
+    settings.DREF_POLICY = Recording()
+    return settings.DREF_POLICY
+
+
+@pytest.fixture
+async def operator():
+    yield await SiteVisitor.named("operator")
+    await sync_to_async(connections.close_all)()  # or that thread keeps the database from being dropped
+
+
+@pytest.fixture
+async def ann(operator):
+    """A tenant's user who has the operator's key. Like the operator, she has no password."""
+    return await User.objects.using("pg").acreate(pk=operator.user.pk, username="ann")
+
+
+@pytest.fixture
+def handshakes(install):
+    """Installs a middleware that chooses the database "pg", and lists its requests."""
+    requests = []
+
+    @install
+    def choose_database(request, get_response):
+        requests.append(request)
+        current.database = "pg"
+        return get_response(request)
+
+    return requests
+
+
+async def test_given_user_is_reloaded_from_its_own_database(policy, ann):
+    async with Client(ann) as client:
+        await client.expect("hello")
+        assert await policy.usernames(client) == {"ann"}
+
+
+async def test_given_user_from_no_database_is_reloaded_through_its_manager(policy, ann, monkeypatch):
+    in_tenant = User.objects.using("pg")
+    monkeypatch.setattr(User._meta.default_manager, "get_queryset", in_tenant.all)
+    async with Client(User(pk=ann.pk)) as client:
+        await client.expect("hello")
+        assert await policy.usernames(client) == {"ann"}
+
+
+async def test_user_from_middleware_does_not_become_a_stranger_at_a_recheck(
+    settings, policy, operator, ann, handshakes
+):
+    settings.DATABASE_ROUTERS = [UsersByTenant()]
+    async with operator.socket() as client:
+        assert await policy.usernames(client) == {"ann"}
+
+
+async def test_user_from_a_replica_is_rechecked_without_a_handshake(settings, policy, operator, handshakes):
+    settings.DATABASE_ROUTERS = [UsersInReplicas()]
+    await User.objects.using("pg").acreate(pk=operator.user.pk, username="operator")
+    async with operator.socket() as client:
+        assert await policy.usernames(client) == {"operator"}
+    assert len(handshakes) == 1
+
+
+@pytest.mark.parametrize("databases", [("default", "pg"), ("pg", "default")])
+async def test_user_of_a_session_stays_in_the_pages_of_its_own_tenant(settings, policy, operator, ann, databases):
+    def tab(database):
+        async def in_tenant(scope, receive, send):
+            current.database = database
+            await get_asgi_application()(scope, receive, send)
+
+        return Client(application=in_tenant, cookie=operator.cookie)
+
+    settings.DATABASE_ROUTERS = [UsersByTenant()]
+    await User.objects.using("pg").aupdate(password="another")  # so the session is not valid there
+    found = {}
+    async with tab(databases[0]) as first:
+        await first.expect("hello")
+        found[databases[0]] = await policy.usernames(first)
+        async with tab(databases[1]) as second:
+            await second.expect("hello")
+            found[databases[1]] = await policy.usernames(second, "test.second")
+    assert found == {"default": {"operator"}, "pg": {""}}

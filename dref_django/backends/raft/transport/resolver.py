@@ -14,6 +14,7 @@ from typing import Final
 from dref_django.core.concurrency.cooperative import Semaphore
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.threads import start_thread
+from dref_django.core.process import fork_delays
 
 MAX_LOOKUPS: Final = 16
 """Maximum concurrent lookups; further ones fail at once."""
@@ -48,7 +49,8 @@ async def resolve(host: str) -> list[str]:
     try:
         ipaddress.ip_address(host)
     except ValueError:
-        return await _look_up(host)
+        with fork_delays.connecting(host):
+            return await _look_up(host)
     return [host]
 
 

@@ -21,6 +21,11 @@ def is_time_limit(error: BaseException) -> bool:
     return any(f"{kind.__module__}.{kind.__name__}" in _CLASSES for kind in type(error).__mro__)
 
 
+def is_interruption(error: BaseException) -> bool:
+    """Whether `error` is the time limit of any task queue, Ctrl-C, or another exception that is not an `Exception`."""
+    return is_time_limit(error) or not isinstance(error, Exception)
+
+
 def raise_if_time_limit(error: BaseException) -> None:
     """Raises a task's time limit, if that is the caught `error` or its direct cause."""
     for each in (error, error.__cause__):

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 
 import pytest
 from cacheops.redis import redis_client
-from django.db import connections, transaction
+from django.db import IntegrityError, connections, transaction
 from redis import ConnectionPool
 
 from dref_django import Unavailable, backends, lock, track
@@ -13,6 +13,7 @@ from dref_django.core.commands import Add, Release, Write
 from dref_django.testing import isolate
 from tests.ecosystem.library.models import Shelf
 from tests.support.servers import RedisServer
+from tests.support.strikes import HardLimit, TimeLimit
 
 pytestmark = pytest.mark.django_db(
     transaction=True, available_apps=["cacheops", "dref_django", "tests.ecosystem.library"]
@@ -94,3 +95,26 @@ def test_cached_rows_show_current_values(shelf, django_assert_num_queries):
     shelf.loans.increment()
     with django_assert_num_queries(0):
         assert [row.loans.loaded for row in Shelf.objects.with_refs()] == [1]
+
+
+@pytest.mark.parametrize("limit", [TimeLimit, HardLimit])
+@pytest.mark.parametrize("statement", ["_commit", "_rollback"])
+def test_cache_is_invalidated_after_a_limit_in_a_transaction_that_rolls_back(shelf, statement, limit, monkeypatch):
+    def fail():
+        monkeypatch.undo()
+        try:
+            raise IntegrityError
+        finally:
+            raise limit
+
+    @transaction.atomic
+    def task():
+        with lock("shelf"):
+            transaction.set_rollback(statement == "_rollback")
+        monkeypatch.setattr(connections["default"], statement, fail)
+
+    with pytest.raises(limit):
+        task()
+    shelf.copies = 2
+    shelf.save()
+    assert seen_elsewhere(shelf) == 2

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from dref_django.core.time_limits import is_time_limit
+from dref_django.core.time_limits import is_interruption, is_time_limit
 
 logger = logging.getLogger("django.db.backends.base")  # where Django logs the errors of robust hooks
 
@@ -38,18 +38,21 @@ def own_hook(callback: Callable[[], object]) -> Hook:
     return set(), _OwnHook(callback), False
 
 
-def run_past_time_limit(connection: Any, run_hooks: Callable[[], None]) -> None:
+def run_past_time_limit(connection: Any, run_hooks: Callable[[], None], report: Callable[[list[Hook]], None]) -> None:
     """Runs the commit hooks. If a time limit interrupts an `own_hook`, it runs that one and the rest, and then raises.
 
-    `run_hooks` is Django's method, which takes each hook out of the list before it calls it.
+    `run_hooks` is Django's method, which takes each hook out of the list before it calls it. `report` gets the hooks
+    that any other interruption drops.
     """
     waiting = connection.run_on_commit
     hooks = waiting.copy()
     try:
         run_hooks()
-    except Exception as error:
+    except BaseException as error:
         last = len(hooks) - len(waiting) - 1
         if is_time_limit(error) and (last < 0 or isinstance(hooks[last][1], _OwnHook)):
             connection.run_on_commit = hooks[max(last, 0) :]
             run_hooks()
+        elif is_interruption(error) and connection.run_on_commit is not waiting:
+            report(waiting)
         raise

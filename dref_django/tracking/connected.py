@@ -5,7 +5,6 @@ Django lists only the calling thread's connections. So the app notes each one as
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -13,7 +12,9 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-_known: Final[weakref.WeakValueDictionary[int, BaseDatabaseWrapper]] = weakref.WeakValueDictionary()
+from dref_django.core.concurrency.weak_set import SharedWeakSet
+
+_known: Final[SharedWeakSet[BaseDatabaseWrapper]] = SharedWeakSet()
 _wrappers: Final[set[Callable[..., Any]]] = set()
 
 
@@ -33,12 +34,11 @@ def wrap_all(wrapper: Callable[..., Any]) -> None:
 
 def known() -> list[BaseDatabaseWrapper]:
     """Returns the Django database connections of all threads, as far as `remember` has recorded them."""
-    found = (reference() for reference in _known.valuerefs())  # a copy: other threads may connect meanwhile
-    return [connection for connection in found if connection is not None]
+    return list(_known)
 
 
 def _note(connection: BaseDatabaseWrapper, **_: object) -> None:
-    _known[id(connection)] = connection
+    _known.add(connection)
     for wrapper in tuple(_wrappers):
         if wrapper not in connection.execute_wrappers:
             connection.execute_wrappers.insert(0, wrapper)  # not last: an open `execute_wrapper()` pops that one

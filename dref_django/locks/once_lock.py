@@ -122,10 +122,10 @@ class OnceLock(Lock[Any]):
             raise
         return reply.existed or was_waiting
 
-    def abandon(self, error: BaseException) -> None:
+    def abandon(self, error: BaseException, transactions: Transactions | None) -> None:
         """Ends this lock's `with` block if `error`, such as a task's time limit, has left it open."""
         if (scope := self._blocks.innermost()) is not None:
-            self._abandon(scope, error)
+            self._abandon(scope, error, transactions)
 
     # --- skipping ---------------------------------------------------------------------------------------------------
 

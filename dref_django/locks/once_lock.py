@@ -125,23 +125,23 @@ class OnceLock(Lock[Any]):
     def abandon(self, error: BaseException, transactions: Transactions | None) -> None:
         """Ends this lock's `with` block if `error`, such as a task's time limit, has left it open."""
         if (scope := self._blocks.innermost()) is not None:
-            self._abandon(scope, error, transactions)
+            self._abandon_block(scope, error, transactions)
 
     # --- skipping ---------------------------------------------------------------------------------------------------
 
-    def _take(self, backend: Backend, meta: str) -> Flow[LockScope]:
+    def _take_handles(self, backend: Backend, meta: str) -> Flow[LockScope]:
         try:
-            return (yield from super()._take(backend, meta))
+            return (yield from super()._take_handles(backend, meta))
         except LockTimeout:
             if self.otherwise == "raise":
                 raise
             logger.info("dref: once %r was skipped: another process is still running it", self.names[0])
             raise Skipped from None
 
-    def _adopt(
+    def _adopt_handles(
         self, scope: LockScope, backend: Backend, deadline: float, meta: str, kept_locks: KeptLocks
     ) -> Flow[None]:
-        yield from super()._adopt(scope, backend, deadline, meta, kept_locks)
+        yield from super()._adopt_handles(scope, backend, deadline, meta, kept_locks)
         (held,) = scope.handles
         if held in _successes and _successes[held].counts():
             # The job has run in this transaction, so it has no marker yet. The caller's commit may rely on that run.

@@ -34,6 +34,7 @@ def fence(held: Fencing | int) -> Iterator[None]:
 
         invoice = Invoice.objects.create()
         with lock(f"invoice:{invoice.pk}") as held, fence(held):
+            ...  # charge the card, outside any transaction
             invoice.paid = True
             invoice.save()
 

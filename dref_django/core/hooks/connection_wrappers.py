@@ -45,10 +45,13 @@ def wrap(connection: BaseDatabaseWrapper) -> Wrappers:
         own["_dref_wrappers"] = Wrappers(connection)
     wrappers: Wrappers = own["_dref_wrappers"]
     # Each method is looked at each time, because the end of a `mock.patch.object` removes what was set during it.
+    if wrappers.installed.items() <= own.items():
+        return wrappers
     for name in _WRAPPED:
         if type(own.get(name)) is not _Wrapped:
             original = own.get(name) or partial(_call_on_class, connection, name)
             own[name] = _Wrapped(getattr(wrappers, name), original)
+        wrappers.installed[name] = own[name]
     return wrappers
 
 
@@ -69,6 +72,8 @@ class Wrappers:
         self.is_locked: Callable[[], bool] = lambda: False
         self.around: AroundCommit = nullcontext
         self.order = SavepointOrder(connection)
+        self.installed: dict[str, object] = dict.fromkeys(_WRAPPED)
+        """What `wrap` last found on the connection for each method."""
         self._connection = connection
         self._is_sent = False
         """Whether the current commit has passed its checks."""
@@ -216,17 +221,18 @@ class Wrappers:
                 end()
             return
         try:
-            if self._drop_uncommitted():
+            has_committed = connection.run_commit_hooks_on_set_autocommit_on
+            if has_committed or self._drop_own_hooks():
                 switch(autocommit, *args, **kwargs)
         except BaseException as error:
             if is_interruption(error):
                 self._switch_again(partial(switch, autocommit, *args, **kwargs))
             raise
 
-    def _drop_uncommitted(self) -> bool:
-        """Rolls back if our hooks are left without a commit. Returns False if that has closed the connection."""
+    def _drop_own_hooks(self) -> bool:
+        """Rolls back if some of our hooks are waiting. Returns False if that has closed the connection."""
         connection = self._connection
-        if connection.run_commit_hooks_on_set_autocommit_on or not own_hooks.has_own_hooks(connection):
+        if not own_hooks.has_own_hooks(connection):
             return True
         interrupted_commit.roll_back(connection)
         return connection.connection is not None

@@ -11,6 +11,7 @@ import logging
 import threading
 import weakref
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -126,14 +127,14 @@ def run_after_commit(connection: BaseDatabaseWrapper, run_hooks: Callable[[], No
 
 def run_after_manual_commit(connection: BaseDatabaseWrapper) -> None:
     """Runs the `Manual` hooks, because Django runs none after a commit by hand."""
-
-    def run(hook: Hook) -> None:
-        connection.run_on_commit.remove(hook)
-        _, callback, _ = hook
-        callback()
-
     if manual := [hook for hook in connection.run_on_commit if isinstance(hook[0], Manual)]:
-        call_for_each(run, manual)
+        call_for_each(partial(_take_and_run, connection), manual)
+
+
+def _take_and_run(connection: BaseDatabaseWrapper, hook: Hook) -> None:
+    connection.run_on_commit.remove(hook)
+    _, callback, _ = hook
+    callback()
 
 
 def _in_running_order(hooks: list[Hook], ends: list[ReleaseHook]) -> list[Hook]:
@@ -142,8 +143,13 @@ def _in_running_order(hooks: list[Hook], ends: list[ReleaseHook]) -> list[Hook]:
     split = len(hooks)
     while split > 0 and not _precedes_ends(hooks[split - 1]):
         split -= 1
-    early = [hook for hook in hooks[:split] if not isinstance(hook[1], ReleaseHook)]
-    postponed = [hook for hook in hooks[:split] if isinstance(hook[1], ReleaseHook)]
+    early = []
+    postponed = []
+    for hook in hooks[:split]:
+        if isinstance(hook[1], ReleaseHook):
+            postponed.append(hook)
+        else:
+            early.append(hook)
 
     # From that point on, a hook that wants a lock may call the ends before their turn.
     def allow_early_end() -> None:

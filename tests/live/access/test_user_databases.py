@@ -28,11 +28,6 @@ class UsersByTenant:
         return getattr(current, "database", None) if model is User else None
 
 
-class UsersInReplicas(UsersByTenant):
-    def allow_relation(self, first, second, **_):
-        return True
-
-
 class Recording(AsRendered):
     """Allows everything, and notes for each name the users that it is asked about."""
 
@@ -109,7 +104,7 @@ async def test_user_from_middleware_does_not_become_a_stranger_at_a_recheck(
 
 
 async def test_user_from_a_replica_is_rechecked_without_a_handshake(settings, policy, operator, handshakes):
-    settings.DATABASE_ROUTERS = [UsersInReplicas()]
+    settings.DATABASE_ROUTERS = [UsersByTenant()]
     await User.objects.using("pg").acreate(pk=operator.user.pk, username="operator")
     async with operator.socket() as client:
         assert await policy.usernames(client) == {"operator"}

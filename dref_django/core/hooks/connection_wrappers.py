@@ -214,11 +214,9 @@ class Wrappers:
         if not autocommit or connection.in_atomic_block:
             switch(autocommit, *args, **kwargs)
             return
-        if not connection.commit_on_exit:
+        if not connection.commit_on_exit:  # the project switches it on, not `atomic()`
             switch(autocommit, *args, **kwargs)
-            # It was switched on by hand. SQLite and MySQL commit then, but Django runs no hooks.
-            for end in own_hooks.ends_of(connection):
-                end()
+            own_hooks.run_after_implicit_commit(connection)
             return
         try:
             has_committed = connection.run_commit_hooks_on_set_autocommit_on

@@ -131,6 +131,18 @@ def run_after_manual_commit(connection: BaseDatabaseWrapper) -> None:
         call_for_each(partial(_take_and_run, connection), manual)
 
 
+def run_after_implicit_commit(connection: BaseDatabaseWrapper) -> None:
+    """Records `once` jobs and releases locks after autocommit was switched on without a call of `commit()`.
+
+    SQLite and MySQL commit then, but Django keeps the hooks for the next transaction. PostgreSQL refuses the switch.
+    """
+    for hook in connection.run_on_commit.copy():
+        if isinstance(hook[0], First):
+            _take_and_run(connection, hook)
+    for end in ends_of(connection):
+        end()
+
+
 def _take_and_run(connection: BaseDatabaseWrapper, hook: Hook) -> None:
     connection.run_on_commit.remove(hook)
     _, callback, _ = hook

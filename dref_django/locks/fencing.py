@@ -34,7 +34,6 @@ def fence(held: Fencing | int) -> Iterator[None]:
 
         invoice = Invoice.objects.create()
         with lock(f"invoice:{invoice.pk}") as held, fence(held):
-            ...  # charge the card, outside any transaction
             invoice.paid = True
             invoice.save()
 

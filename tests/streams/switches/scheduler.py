@@ -19,6 +19,7 @@ class Runner:
     """The state of one thread. Its group is "A" or "B" for the threads of a scenario, and "*" for any other."""
 
     deadline = math.inf
+    ident = _thread.get_ident()  # `spawn` replaces it
     is_paused = must_exit = False
 
     def __init__(self, name):
@@ -48,6 +49,8 @@ def read_clock(*_):
 def wait(condition=lambda: False, *, seconds=math.inf):
     """Lets other threads run until the condition holds or the time is over. Returns whether it holds."""
     runner = current
+    if runner.ident != _thread.get_ident():
+        return condition()  # a finalizer on a thread that has ended must not take another one's turn
     runner.condition = condition
     runner.deadline = now + seconds
     _pass_turn()
@@ -67,12 +70,13 @@ def spawn(name, function):
         except BaseException:
             if not runner.must_exit:
                 logging.getLogger("dref_django").exception("the thread %s failed:", name)
+        sys.settrace(None)  # finalizers can run as the thread exits
         runners.remove(runner)
         _pass_turn()
 
     runner = Runner(name)
     runners.append(runner)
-    _thread.start_new_thread(run, ())
+    runner.ident = _thread.start_new_thread(run, ())
     return lambda: runner not in runners
 
 

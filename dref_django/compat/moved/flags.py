@@ -1,3 +1,0 @@
-from dref_django.core.deprecation import compat
-
-compat("modules").forward(__name__)

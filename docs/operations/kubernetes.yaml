@@ -1,4 +1,4 @@
-# The embedded cluster in three web pods, with Celery workers as clients. It needs dref_django 0.11.0 or newer.
+# The embedded cluster in three web pods, with Celery workers as clients.
 # "Run on Kubernetes" in the manual says what to replace.
 apiVersion: v1
 kind: ConfigMap

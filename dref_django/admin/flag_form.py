@@ -103,7 +103,7 @@ def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
     """Returns the rollout rules that were edited in a flag's posted form, as arguments for `roll_out`.
 
     Unedited lists are not parsed, since that could split a name that contains a comma. A text field that was not sent
-    counts as unedited, because the form of an earlier release lacks some fields.
+    counts as unedited, because a project's template may leave it out.
     """
     before = rollout or Rollout()
     shown = _texts(before)

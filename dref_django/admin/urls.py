@@ -53,18 +53,14 @@ class RefAdmin(EntryAdmin):
             wrapped = self.admin_site.admin_view(self._with_layout(view, entry))
             return path(route, wrapped, name=f"dref_django_{entry._meta.model_name}_{name}")
 
-        def also_named(pattern: URLPattern, name: str) -> list[URLPattern]:
-            """Returns the pattern and a copy named `dref_django_ref_<name>`, because projects may reverse that name."""
-            return [pattern, path(str(pattern.pattern), pattern.callback, name=f"dref_django_ref_{name}")]
-
         locks = page("locks/", "locks.listing", "locks")
         return [
             page("", "ref_list.listing", "changelist"),
-            *also_named(page("settings/", "settings.listing", "changelist", RefSettings), "settings"),
-            *also_named(page("settings/<str:object_id>/form/", "settings.form", "form", RefSettings), "settings_form"),
+            page("settings/", "settings.listing", "changelist", RefSettings),
+            page("settings/<str:object_id>/form/", "settings.form", "form", RefSettings),
             page("settings/<str:object_id>/change/", "ref_detail.one", "change", RefSettings),
             page("settings/<str:object_id>/reset/", "ref_detail.remove", "remove", RefSettings),
-            *also_named(page("flags/", "flags.listing", "changelist", RefFlag), "flags"),
+            page("flags/", "flags.listing", "changelist", RefFlag),
             page("flags/<str:object_id>/change/", "flags.one", "change", RefFlag),
             locks,
             path("locks/", locks.callback, name="dref_django_reflock_changelist"),  # the index links to this name

@@ -7,7 +7,7 @@ from html import unescape
 import pytest
 from django.contrib.admin import AdminSite
 from django.contrib.admin.models import LogEntry
-from django.urls import path, reverse
+from django.urls import path
 
 import dref_django.admin
 from dref_django import DRef, Election, Flag, Log, Presence, Series
@@ -127,10 +127,6 @@ def test_tabs_are_those_of_what_is_in_use(superuser, monkeypatch):
     with Election("boss").lead():
         assert tabs() == ["Refs", "Locks", "Elections", "Presence", "Series", "Logs", "Health"]
     hall.leave("ann")
-
-
-def test_pages_keep_their_names_among_those_of_refs():
-    assert (reverse("admin:dref_django_ref_settings"), reverse("admin:dref_django_ref_flags")) == (SETTINGS, FLAGS)
 
 
 def test_unregistering_refs_hides_every_entry(superuser, settings):

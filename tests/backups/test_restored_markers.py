@@ -16,7 +16,7 @@ from dref_django.fields.mirror.restored import Restored, RestoredMarkers
 from tests.fields.shop.models import Article
 from tests.fields.site import ModelSite
 from tests.management.conftest import dref
-from tests.releases.stores import unpack
+from tests.releases.stores import RELEASES, unpack
 
 from .shop import BackupShop, columns, stocks, uses_databases
 
@@ -141,9 +141,8 @@ STOCKS = "assert (found := [row.stock.get() for row in Item.objects.order_by('pk
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("release", ["d914dac4", "b785f641"])
-def test_a_recovery_that_an_earlier_release_began_is_repeated_and_it_keeps_running(release, tmp_path, redis_server):
-    old = unpack(release, "package", tmp_path / "release")
+def test_a_recovery_that_the_previous_release_began_is_repeated_and_it_keeps_running(tmp_path, redis_server):
+    old = unpack(RELEASES[-1], "package", tmp_path / "release")
     site = ModelSite(tmp_path, redis_server.url)
     site.models("class Item(models.Model):\n    stock = DRefCounterField(mirror=True)")
     site.run(BEGIN, tree=old)

@@ -15,7 +15,7 @@ from tests.support.children import ROOT
 from tests.support.patience import PATIENCE
 from tests.support.servers import PostgresServer
 
-from .stores import RELEASES, served, unpack
+from .stores import WITH_PACKAGE, served, unpack
 
 SITES = {
     "pages": "raft",
@@ -52,8 +52,8 @@ def differences(old, new):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", choices=RELEASES)
-    parser.add_argument("new", choices=RELEASES, nargs="?")
+    parser.add_argument("old", choices=WITH_PACKAGE)
+    parser.add_argument("new", choices=WITH_PACKAGE, nargs="?")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as work, PostgresServer(fsync=False) as server:
         old = observe(arguments.old, Path(work, "old"), server.url)

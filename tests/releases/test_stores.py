@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.releases.stores import DATA, KINDS, RELEASES, Shop, migration_checksums, served, unpack
+from tests.releases.stores import DATA, KINDS, RELEASES, WITH_PACKAGE, Shop, migration_checksums, served, unpack
 from tests.support.children import ROOT
 
 WITH_BACKUPS = RELEASES[RELEASES.index("ab02b936") :]
@@ -84,3 +84,7 @@ def test_released_migrations_are_unchanged(release):
     assert recorded.keys() <= today.keys()
     if release != "a825627":  # 5c37b41 changed its files, which 0003_layout_2 makes up for
         assert {name: today[name] for name in recorded} == recorded
+
+
+def test_only_packages_that_a_test_runs_are_kept():
+    assert {path.parent.name for path in DATA.glob("*/package.tar.xz")} == set(WITH_PACKAGE)

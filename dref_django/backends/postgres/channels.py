@@ -4,7 +4,7 @@ Names are spread over 16 channels per key prefix, so that a listener receives fe
 everything needs only 16 channels. Each process also has its own channel for wake-ups.
 
 All schemas of a database share its channels. So a payload begins with the origin of its notices, a negative number that
-stands for the schema. The second 0.1.0 sends none, and treats it as an old ping, which it ignores.
+stands for the schema. Programs in other languages may omit it.
 """
 
 from __future__ import annotations
@@ -97,8 +97,7 @@ def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
 def parse(payload: str) -> list[Item | Wake | int]:
     """Parses a NOTIFY payload into notifications, lock wake-ups, integers, and None for lost notifications.
 
-    A negative integer stands for the sender's schema; any other is a ping of a release up to 0.7.0.
-    Raises ValueError if the payload has another format.
+    A negative integer stands for the sender's schema. Raises ValueError if the payload has another format.
     """
     owner, space, name = payload.partition(" ")
     if space and "/" in owner:  # there is no space in base64, and a "/" in every owner

@@ -39,7 +39,7 @@ class Nodes:
         self.has_map = server.cluster
         """Whether requests go to the addresses of the slot map."""
         self.writes_index = not server.cluster
-        """Whether changes update the index of names. A one-shard cluster can keep it for earlier releases to read."""
+        """Whether changes update the index of names. With one shard they do, so a dump also works on a plain server."""
         self.node_timeout = topology.node_timeout
 
     def detect(self) -> Operation[None]:

@@ -41,7 +41,7 @@
     return recording;
   }
 
-  // Nobody takes over if the modules fail to load, or are of an older release.
+  // Nobody takes over if the modules fail to load.
   const timeout = setTimeout(() => {
     stop();
     delete window.drefRecorder;

@@ -67,7 +67,7 @@ class Binding {
     if (typeof this.state.name !== "string") throw new Error("it has no name to watch");
     // A browser keeps only the first of two class attributes, and a block's refresh merges old and new classes.
     if (this.state.attribute === "class") this.write([]);
-    core.served?.(this);
+    core.served(this);
     this.unfollow = core.follow(element, this.state, (value) => {
       this.wanted = Number(value); // a position, a flag's result, or null for a deleted row
       this.restore();
@@ -81,7 +81,7 @@ class Binding {
 
   restore() {
     const { element, state, wanted } = this;
-    if (wanted === undefined || wanted === state.position || core.isReady?.(this) === false) return;
+    if (wanted === undefined || wanted === state.position || !core.isReady(this)) return;
     const before = classesOf(state.texts[state.position]);
     state.position = wanted;
     this.source = JSON.stringify(state);

@@ -138,11 +138,11 @@ export class Polls {
     return answer;
   }
 
-  receive({ pass, interval, revision, marks, messages }) {
+  receive({ pass, interval, marks, messages }) {
     this.marks = marks;
     if (pass) Object.assign(this, { pass, interval: 1000 * interval });
     const held = this.hasGreeted ? {} : this.page.wanted().resume;
-    if (!this.hasGreeted) this.tell({ type: "hello", heartbeat: 0, revision });
+    if (!this.hasGreeted) this.tell({ type: "hello", heartbeat: 0 });
     this.hasGreeted = true;
     const reported = this.errors;
     const updated = new Set();

@@ -297,7 +297,7 @@ def test_wrong_listen_dsn_is_found_by_the_checks_and_refs_go_on(make_site, dsn, 
         ("user=other", [{"user": "other"}, {"user": "other", "password": None}]),
     ],
 )
-def test_listen_dsn_of_earlier_releases_still_gets_the_default_port_and_pgpass(monkeypatch, dsn, expected):
+def test_listen_dsn_gets_the_default_port_and_pgpass(monkeypatch, dsn, expected):
     alias = postgres_alias("postgresql://shop:secret@pooler:6432/shop")
     monkeypatch.setitem(connections.settings, "pooled", alias)
     assert Address("pooled", dsn, "").overrides() == expected

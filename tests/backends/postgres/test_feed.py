@@ -23,7 +23,7 @@ from tests.support.proxy import TcpProxy
 
 END_LISTENERS = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE query ~ '^(LISTEN|NOTIFY) dref'"
 FRIEND = Channels("friend")
-OLD_PING = "kZEH"  # the seventh of a listener of 0.7.0
+ORIGIN = "kZH/"  # [[-1]]
 
 
 async def test_hears_what_is_watched_and_nothing_else(make_backend: MakeBackend) -> None:
@@ -313,8 +313,8 @@ def test_payloads_carry_every_kind_of_item_and_never_more_than_fits() -> None:
     heard = [item for channel, payload in messages if channel == FRIEND.of_name("n") for item in parse(payload)]
     assert heard == [*notices, None]
     assert {channel for channel, _ in messages} == FRIEND.all
-    assert parse(OLD_PING) == [7]
-    for foreign in ("", "hello", "gA==", OLD_PING[:-1], "kpIBAg=="):
+    assert parse(ORIGIN) == [-1]
+    for foreign in ("", "hello", "gA==", ORIGIN[:-1], "kpIBAg=="):
         with pytest.raises(ValueError, match=r"."):
             parse(foreign)
 

@@ -26,7 +26,7 @@ def staging(database, make_backend, monkeypatch):
 
 
 def notify_without_origin(database, backend, notice):
-    """As 0.1.0 (5c37b41) does."""
+    """As a program in another language may do."""
     ((channel, payload),) = backend.channels.messages([notice])
     database.sql("SELECT pg_notify(%s, %s)", channel, payload)
 
@@ -49,7 +49,7 @@ def test_no_value_makes_a_payload_too_long_beside_its_schema(backend):
     assert max(len(payload) for _, payload in backend.channels.messages(notices, "staging")) <= PAYLOAD_LIMIT
 
 
-def test_notification_of_an_older_release_is_checked_against_the_store(backend, staging, database):
+def test_notification_without_a_schema_is_checked_against_the_store(backend, staging, database):
     with installed(backend):
         counter = Counter("n")
         counter.set(1)

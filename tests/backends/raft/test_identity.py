@@ -100,7 +100,7 @@ def test_a_founder_learns_the_id_of_its_cluster_from_founders_only():
     assert founder.kinship(Peer("s", "life", "S")) is Kinship.UNKNOWN
 
 
-@pytest.mark.parametrize("more", [{}, {"cluster": 7, "since": "soon"}], ids=["5c37b41", "other types"])
+@pytest.mark.parametrize("more", [{}, {"cluster": 7, "since": "soon"}], ids=["missing", "other types"])
 def test_a_node_without_a_cluster_id_in_its_hello_is_of_the_own_cluster_and_serves(more):
     peer = Peer.of({"node": "b", "role": "node", "address": "b:1", "version": 1, **more})
     assert node("a", "A", "abc").kinship(peer) is Kinship.OWN

@@ -181,7 +181,7 @@ def test_one_host_with_values_displaces_an_empty_majority(hosts, listed):
     for number in range(3):
         hosts.expect_refusal(number, FOREIGN)
     (_, _, preceded_by) = msgpack.unpackb(note_of(hosts, 0))
-    assert [len(peer) for peer in preceded_by.values()] == [6], "0.2.0 reads six fields"
+    assert [len(peer) for peer in preceded_by.values()] == [6], "the format of the file has six fields"
     assert hosts.read(3) == 7
 
 

@@ -74,7 +74,7 @@ def test_single_shard_is_used_at_its_url_until_it_grows(make_backend):
         ask(first, "CONFIG", "SET", "cluster-announce-port", DEAD_PORT)  # as behind a container's port mapping
         backend = make_backend(URL=cluster.url)
         assert_works(backend)
-        assert ask(first, "ZRANGE", backend.keys.names, 0, -1) == NAMES  # earlier releases list by it
+        assert ask(first, "ZRANGE", backend.keys.names, 0, -1) == NAMES  # a plain server lists a dump by it
         ask(first, "CONFIG", "SET", "cluster-require-full-coverage", "no")
         ask(first, "CLUSTER", "DELSLOTS", key_slot(backend.keys.names))
         assert backend.execute([Add("early", 1)])[0].data == 1  # no node has the index now

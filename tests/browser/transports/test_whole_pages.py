@@ -1,21 +1,19 @@
 """Pages from the real tags and a real server, over a websocket and over Server-Sent Events."""
 
 import gc
-import tarfile
 
 import pytest
 from django.conf import settings as current
 from django.contrib.auth.models import User
-from django.http import HttpResponse
 from django.test import Client
 from django.urls import path
+from django.views.static import serve
 
 from dref_django import Counter, DRef, Flag
-from tests.support.examples import ROOT
+from tests.releases.stores import RELEASES, unpack
 from tests.support.live_site import live_site
 
 STATE = "document.documentElement.dataset.drefStatus"
-OLD_FILES = ("dref.js", "dref-events.js")
 
 
 @pytest.fixture(params=["/dref/ws/", ""], ids=["websocket", "events"])
@@ -76,11 +74,10 @@ def test_page_is_stale_after_a_logout_and_live_after_the_next_sign_in(site, page
     assert page.text("dref-value") == "1"
 
 
-def test_script_of_the_last_release_works_with_this_server(site, page):
-    with tarfile.open(ROOT / "tests/releases/data/5c37b41/package.tar.xz") as package:
-        old = {name: package.extractfile(f"dref_django/static/dref_django/{name}").read() for name in OLD_FILES}
-    site.urlpatterns.append(path("old/<name>", lambda _, name: HttpResponse(old[name], content_type="text/javascript")))
-    site.html = site.render("{% dref_script %}").partition("<link")[0].replace("/static/dref_django/", "/old/")
+def test_script_of_the_last_release_works_with_this_server(site, page, tmp_path):
+    old = unpack(RELEASES[-1], "package", tmp_path) / "dref_django/static/dref_django"
+    site.urlpatterns.append(path("old/<path:path>", serve, {"document_root": old}))
+    site.html = site.render("{% dref_script %}").replace("/static/dref_django/", "/old/")
     site.html += '<dref-value name="test.a"></dref-value> <dref-flag name="dref.flag:test.b" hidden>on</dref-flag>'
     page.open(site.url)
     page.wait_for(f"{STATE} === 'connected'")

@@ -36,7 +36,7 @@ async def test_waiting_values_are_one_message():
     assert await messages_until_all_values(batch=True) == [6]
 
 
-async def test_page_of_an_earlier_release_gets_each_value_alone():
+async def test_client_that_asks_for_no_batches_gets_each_value_alone():
     assert await messages_until_all_values() == [1] * 6
 
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dref_django.backends.raft.client.attachment import Attachment
 
 NodeStatus: TypeAlias = dict[str, Any]
-"""The dict that `Node.status` returns. Nodes of earlier releases lack some keys."""
+"""The dict that `Node.status` returns. One that was read from a stopped node's folder lacks some keys."""
 
 STOPPED: Final = "stopped"
 """The role in a status that was read from a node's folder."""

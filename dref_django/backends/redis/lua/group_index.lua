@@ -1,6 +1,6 @@
 -- Finds keys in the slot of a large group by an index, after it has proved that the index lacks none.
 --
--- Not every writer keeps the index: earlier releases and other programs do not. So the proof is a count: if all keys in
+-- Not every writer keeps the index: programs in other languages do not. So the proof is a count: if all keys in
 -- the index exist, and the slot has just as many, then it has no others. That they exist is known without a look at
 -- each. No writer removes the key of an entry, or lets it expire within an hour of the write, and the index expires
 -- much sooner. So only entries that were near their expiry when they were added can be gone, and any other keys.

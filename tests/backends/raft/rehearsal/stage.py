@@ -216,7 +216,7 @@ class Machine:
         """Of the rules: the latest one that the release knows which is installed now."""
         self.clock_id = "first boot"
         self.counts_downtime = True
-        """False: its node behaves as those of 0.5.0 do."""
+        """False: its node stores no record of its clock, as in a file from 0.5.0."""
         self._was_upgraded = False
         self._task: asyncio.Task[None] | None = None
 

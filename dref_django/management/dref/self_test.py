@@ -20,8 +20,8 @@ from dref_django.exceptions import DRefError, Unavailable
 from dref_django.streams.stream import Stream
 
 GROUP: Final = "dref.doctor"
-# docs: the backend is memory, and `WEB_CONCURRENCY` is above 1 (only a note if it isn't set)
-MEMORY_IN_MANY: Final = "dref.W070"
+MEMORY_IN_MANY: Final = "dref.W070"  # docs: the backend is memory, and `WEB_CONCURRENCY` is above 1
+MEMORY_IN_ONE: Final = "dref.I070"  # docs: the backend is memory, and `DEBUG` is off
 CLOCK_SKEW: Final = "dref.W071"  # docs: the server's clock and this host's differ by more than a second
 # docs: no change notification arrived: check for a pooler in transaction mode or a missing permission
 NO_NOTIFICATION: Final = "dref.E072"
@@ -66,7 +66,7 @@ def _memory(where: str) -> Iterator[CheckMessage]:
         yield Info(
             f"{where} is memory: this process cannot see the refs and locks of the web server's process.",
             hint="Fine for a single process that needs no management commands.",
-            id=MEMORY_IN_MANY,
+            id=MEMORY_IN_ONE,
         )
 
 

@@ -1,0 +1,41 @@
+"""System checks of the set-ups that lose values. With `DEBUG` off, they stop `migrate`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.missing import ADVICE
+from dref_django.core.guarded_checks import run_check
+from dref_django.limits.checks import check_proxies
+
+from .checks import PROBE_TIMEOUT
+from .declarations import needs_backend
+
+RISKS: Final = frozenset(("dref.E021", "dref.E022", "dref.E023", "dref.E029", "dref.E144"))
+"""The errors with which the backend still works, so that further checks can use it."""
+
+
+def check_setup() -> list[checks.CheckMessage]:
+    messages = run_check(check_proxies)
+    with suppress(ImproperlyConfigured):  # dref.E001
+        for alias in conf.aliases():
+            messages += run_check(_check_backend, alias)
+    return messages
+
+
+def _check_backend(alias: str) -> list[checks.CheckMessage]:
+    try:
+        backend = backends.get_backend(alias)
+    except ImproperlyConfigured:
+        return []  # dref.E001
+    if backend.is_missing and needs_backend():
+        text = "DREF_BACKEND is not set, so refs and locks cannot be used."
+        # docs: `migrate`, `--deploy`: the project declares refs or other shared values, but has no `DREF_BACKEND`
+        return [checks.Error(text, hint=ADVICE, id="dref.E005")]
+    return backend.check_durability(PROBE_TIMEOUT)

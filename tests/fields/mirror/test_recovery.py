@@ -1,6 +1,5 @@
 """Changes that are made after a data loss survive the recovery."""
 
-from contextlib import closing
 from functools import partial
 
 import pytest
@@ -11,7 +10,6 @@ from dref_django.core.commands import MUTATIONS, Delete, Write
 from dref_django.fields.conversions.dropped_mirror import save_ahead
 from dref_django.fields.mirror import comparison as columns_comparison
 from dref_django.fields.mirror import markers
-from dref_django.fields.mirror.changes import ChangedNames
 from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.counted import sent
 from tests.fields.mirror.databases import ON_SERVER
@@ -177,12 +175,12 @@ def test_flush_takes_one_round_trip_before_a_loss_and_after_the_recovery(backend
         recover(backend)
 
 
-def test_full_pass_of_a_healthy_store_reads_one_marker_per_changed_row(backend, row):
+def test_full_pass_of_a_healthy_store_reads_no_marker(backend, row):
     row.score.increment()
     with sent(backend) as batches:
         once()
     reads = [read(row.score.name) for read in (markers.read, markers.read_reverted, markers.read_falling)]
-    assert len([command for batch in batches for command in batch if command in reads]) == 1
+    assert not [command for batch in batches for command in batch if command in reads]
     assert columns()[0] == 11
 
 
@@ -214,23 +212,6 @@ def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, 
     with pytest.raises(CommandError, match="50 --new  # now 10"):
         save_ahead("shop.0002", Article.score.field, ON_SERVER, ahead)
     assert [each.score.get() for each in rows] == [10, 20, 30]
-
-
-@pytest.mark.parametrize("is_flushed_first", [False, True])
-def test_column_that_release_0_4_has_marked_as_falling_is_kept(backend, row, is_flushed_first):
-    lose_change(row, 2)
-    version = row.score.version() + 1
-    backend.execute([Write(markers.entry(kind, row.score.name), version, ttl=10**9) for kind in ("note", "falling")])
-    row.score.decrement()
-    if is_flushed_first:
-        flusher = Flusher("default", databases=[ON_SERVER])
-        with closing(ChangedNames(backend, flusher.sources())) as changed:
-            flusher.flush(flusher.sources(), [row.score.name], changed)
-    assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 2)
-    assert markers.is_fresh(*backend.execute([markers.read_falling(row.score.name)]))
-    recover(backend)
-    assert row.score.increment() == 3
-    assert (once().err, columns()[0]) == ("", 3)
 
 
 def test_restore_says_which_refs_would_lose_a_later_change(backend, row):

@@ -5,6 +5,8 @@ import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from django.core.checks import run_checks
+from django.core.exceptions import ImproperlyConfigured
 from django.template import Context, Template
 
 from dref_django import (
@@ -22,9 +24,11 @@ from dref_django import (
     once,
     watch,
 )
+from dref_django.backends.base import Params
+from dref_django.backends.redis.options import read_options
 from dref_django.core.parsing import as_list, as_number, is_on
 from dref_django.live.settings import Limits, configured
-from dref_django.monitoring import health
+from dref_django.monitoring import health, switches
 from dref_django.testing import ManualClock
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
@@ -58,9 +62,44 @@ def test_doubtful_number_is_not_guessed(text):
     assert as_number(text) == text
 
 
-def test_unknown_word_stays_true_with_a_warning(caplog):
-    assert is_on("DREF_METRICS", "flase")
-    assert "DREF_METRICS should be true or false" in caplog.text
+@pytest.mark.parametrize(("value", "expected"), [(None, False), (0, False), ("None", False), (1, True), ("Y", True)])
+def test_yes_or_no_need_not_be_a_bool(value, expected):
+    assert is_on("x", value) is expected
+
+
+@pytest.mark.parametrize("setting", ["DREF_METRICS", "DREF_TRACING"])
+def test_misspelt_switch_stops_the_start(settings, setting):
+    setattr(settings, setting, "flase")
+    with pytest.raises(ImproperlyConfigured, match=f"{setting} must be true or false, not 'flase'"):
+        switches.apply()
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        ({"CLUSTER": "flase"}, "DREF_BACKEND['OPTIONS']['CLUSTER']"),
+        ({"SHARDED_NOTICES": "flase"}, "DREF_BACKEND['OPTIONS']['SHARDED_NOTICES']"),
+        ({"CLIENT_KWARGS": {"ssl": "flase"}}, "['CLIENT_KWARGS']: ssl"),
+        ({"SENTINELS": "localhost:1", "SENTINEL_KWARGS": {"ssl": "flase"}}, "['SENTINEL_KWARGS']: ssl"),
+        ({"URL": "rediss://localhost:1?ssl_check_hostname=flase"}, "URL: ssl_check_hostname"),
+        ({"URL": "redis://localhost:1?socket_keepalive=flase"}, "URL: socket_keepalive"),
+        ({"URL": "redis://localhost:1?ssl=flase"}, "URL: ssl"),
+        ({"URL": ""}, "CACHES['default']['OPTIONS']: socket_keepalive"),
+    ],
+)
+def test_check_names_a_misspelt_option_of_redis(settings, options, named):
+    cache = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": "redis://localhost:1"}
+    settings.CACHES = {"default": {**cache, "OPTIONS": {"socket_keepalive": "flase"}}}
+    settings.DREF_BACKENDS = None
+    settings.DREF_BACKEND = {"BACKEND": "redis", "OPTIONS": {"URL": "redis://localhost:1", **options}}
+    errors = [message.msg for message in run_checks(tags=["dref"]) if message.is_serious()]
+    assert any(f"{named} must be true or false, not 'flase'" in error for error in errors), errors
+
+
+def test_no_is_false_in_a_redis_url_and_for_sentinels():
+    given = {"URL": "redis://shop?socket_keepalive=off", "SENTINELS": "localhost:1", "SENTINEL_KWARGS": {"ssl": "no"}}
+    server = read_options(Params(options=given)).server
+    assert (server.arguments["socket_keepalive"], server.sentinel_arguments) == (False, {"ssl": False})
 
 
 def test_limits_of_pages_may_be_text(settings):

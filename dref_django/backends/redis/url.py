@@ -33,7 +33,7 @@ class InvalidUrl(Exception):
 def parse(url: str, is_used: Callable[[str], bool]) -> dict[str, Any]:
     """Returns the URL's connection arguments, with redis-py's names. Raises `InvalidUrl`.
 
-    `is_used` selects the query parameters to read. The others may have any value.
+    `is_used` selects the query parameters to read. The others may have any value. A yes or no stays a string.
     """
     url = re.sub("^valkey", "redis", bare(url))
     if not _is_valid(url, lambda name: False) or _has_cut_password(urlsplit(url), is_used):
@@ -41,7 +41,11 @@ def parse(url: str, is_used: Callable[[str], bool]) -> dict[str, Any]:
     for name, _ in parse_qsl(urlsplit(url).query):
         if is_used(name) and not _is_valid(url, name.__eq__):
             raise InvalidUrl(f"Correct the value of its parameter {name!r}.")
-    return dict(PARSE_URL(with_parameters(url, is_used)))
+    arguments = dict(PARSE_URL(with_parameters(url, is_used)))
+    for name, text in parse_qsl(urlsplit(url).query):
+        if isinstance(arguments.get(name), bool):  # redis-py reads any unknown word as true, even "off"
+            arguments[name] = text
+    return arguments
 
 
 def _is_valid(url: str, is_used: Callable[[str], bool]) -> bool:

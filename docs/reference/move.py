@@ -1,4 +1,4 @@
-"""Moves values to their tenants. Read "Values under public/" in the upgrade notes before you run it."""
+"""Moves values to their tenants. Read "Stored data of earlier releases" in CHANGELOG.md before you run it."""
 
 # ruff: noqa: T201
 

@@ -1,4 +1,4 @@
-"""What 0.9.1 stored under `public/` for tenants' rows is reported, and the script of the upgrade notes moves it."""
+"""What 0.9.1 stored under `public/` for tenants' rows is reported, and the script that the changelog names moves it."""
 
 from tests.ecosystem.tenant_site import MODELS, tenant_site
 from tests.releases.stores import unpack

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from django.core.exceptions import ImproperlyConfigured
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from dref_django import backends
@@ -51,7 +52,7 @@ def consumer_metrics() -> Iterator[Metric]:
         try:
             ping(backends.get_backend(alias))  # a scrape must not wait for long
             found = declared_states(alias)
-        except DRefError:
+        except (DRefError, ImproperlyConfigured):  # `dref_problems` reports it
             continue
         for state in found:
             labels = [alias, state.log.name, state.name]

@@ -42,16 +42,6 @@ class TestShapes:
         with override_settings(DREF_BACKEND=None):
             assert not conf.is_configured()
 
-    @pytest.mark.parametrize(("debug", "lines"), [(False, 1), (True, 0)])
-    def test_unset_in_production_is_logged_once(
-        self, debug: bool, lines: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(conf, "is_replaced_in_tests", lambda: False)
-        with override_settings(DREF_BACKEND=None, DEBUG=debug):
-            backends.get_backend()
-            backends.get_backend()
-        assert caplog.text.count("DREF_BACKEND is not set") == lines
-
     @pytest.mark.parametrize("value", ["memory", {"BACKEND": "memory"}, MEMORY, {"BACKEND": MEMORY, "OPTIONS": {}}])
     def test_short_name_dotted_path_and_dict_mean_the_same(self, value: Any) -> None:
         assert configured(DREF_BACKEND=value) == conf.Configuration(MEMORY, Params())

@@ -59,7 +59,7 @@ class TestUnreachable:
 class TestDoctor:
     def test_finds_nothing_wrong_with_a_healthy_postgres(self, request: pytest.FixtureRequest) -> None:
         with installed(make("postgres", request)):
-            assert ids() <= {"dref.W001", "dref.W031"}  # the test server does not flush, on purpose
+            assert ids() <= {"dref.W031"}  # the test server does not flush, on purpose
 
     @override_settings(DREF_BACKEND=NOWHERE)
     def test_unreachable_server(self) -> None:
@@ -69,7 +69,7 @@ class TestDoctor:
 
     @override_settings(DREF_BACKEND="memory")
     def test_memory_in_several_processes(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        assert ids() == {"dref.W070"}
+        assert ids() == {"dref.I070"}
         assert dref("doctor").code == 0
         monkeypatch.setenv("WEB_CONCURRENCY", "4")
         assert dref("doctor").code == 1

@@ -28,8 +28,8 @@ from tests.support.processes import wait_until
 from tests.support.rewriting import rewriting
 from tests.support.servers import HasUrl, PostgresServer, RedisServer
 
-HARMLESS: Final = {"dref.W001", "dref.I023", "dref.W031"}
-"""Of the tests' own settings and servers: no backend is named, nothing is kept on the disk."""
+HARMLESS: Final = {"dref.E023", "dref.W031"}
+"""Of the tests' own servers: nothing is kept on the disk."""
 
 
 def found() -> dict[str, str]:
@@ -55,10 +55,11 @@ class TestRedis:
     def test_that_evicts(self, request: pytest.FixtureRequest) -> None:
         with RedisServer(appendonly=False) as server:
             command(server, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+            command(server, "CONFIG", "SET", "maxmemory", "100mb")
             with installed(make("redis", request, options={"URL": server.url})):
                 messages = found()
-        assert set(messages) == {"dref.W022"}
-        assert "allkeys-lru" in messages["dref.W022"]
+        assert set(messages) == {"dref.E022"}
+        assert "allkeys-lru" in messages["dref.E022"]
 
     def test_that_is_too_old(self, request: pytest.FixtureRequest, redis_server: HasUrl) -> None:
         version = command(redis_server, "INFO", "server")["redis_version"]

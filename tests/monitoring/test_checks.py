@@ -49,20 +49,15 @@ class TestSettings:
         with override_settings(DREF_BACKEND="memory"):
             assert ids() == []
 
-    def test_memory_by_default_in_production_is_a_warning_with_the_way_out(self) -> None:
+    def test_missing_backend_is_left_to_migrate_and_the_first_use(self) -> None:
         with override_settings(DREF_BACKEND=None):
-            (message,) = run_checks(tags=["dref"])
-            assert message.id == "dref.W001"
-            assert message.level == checks.WARNING
-            assert 'Set DREF_BACKEND to "redis", "postgres" or "raft"' in str(message.hint)
-        with override_settings(DREF_BACKEND=None, DEBUG=True):
             assert ids() == []
 
     def test_key_of_the_backend_as_a_setting_is_a_warning_that_says_what_to_write(self) -> None:
         with override_settings(DREF_BACKEND="memory", DREF_LOCK_TIMEOUT=5):
             (message,) = run_checks(tags=["dref"])
         assert (message.id, message.level) == ("dref.W003", checks.WARNING)
-        assert message.hint == 'Write DREF_BACKEND = {"BACKEND": ..., "LOCK_TIMEOUT": ...}.'
+        assert 'Write DREF_BACKEND = {"BACKEND": ..., "LOCK_TIMEOUT": ...}.' in str(message.hint)
 
     def test_settings_of_the_project_itself_are_left_alone(self) -> None:
         passed_on = {"DREF_LOCK_TIMEOUT": 5, "DREF_BACKEND": {"BACKEND": "memory", "LOCK_TIMEOUT": 5}}
@@ -130,9 +125,9 @@ class TestServers:
     def test_command_line_shows_them(self) -> None:
         program = (
             "from django.conf import settings\n"
-            "settings.configure(INSTALLED_APPS=['dref_django'], DEBUG=False, SECRET_KEY='x')\n"
+            "settings.configure(INSTALLED_APPS=['dref_django'], DREF_BACKEND='no such', SECRET_KEY='x')\n"
             "from django.core.management import execute_from_command_line\n"
             "execute_from_command_line(['manage.py', 'check', '--tag', 'dref'])\n"
         )
         done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
-        assert "(dref.W001) DREF_BACKEND is not set" in done.stderr
+        assert "(dref.E001) DREF_BACKEND: there is no backend" in done.stderr

@@ -62,10 +62,17 @@ class TestDeclared:
         second = features("tests.app.search", Flag())
         (error,) = check_refs()
         assert error.id == "dref.E002"
+        assert error.is_serious()
         assert "tests.app.checkout.Features.enabled and tests.app.search.Features.enabled" in error.msg
         assert "'app.features.enabled'" in error.msg
         del first, second
         gc.collect()  # classes are in circles
+
+    def test_a_data_migration_may_copy_a_class(self) -> None:
+        classes = [features(module, Flag()) for module in ("tests.app.checkout", "tests.app.migrations.0009_on")]
+        assert check_refs() == []
+        del classes
+        gc.collect()
 
 
 class TestNeverSet:

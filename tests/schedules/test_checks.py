@@ -1,5 +1,6 @@
 """Warnings about schedules that start, but not as they were meant to."""
 
+import inspect
 from functools import partial, wraps
 from types import SimpleNamespace
 
@@ -24,9 +25,9 @@ def with_customer(function):
     return wraps(function)(lambda: function("ann"))
 
 
-def warnings():
+def ids():
     found = check_schedules()
-    assert not any(message.is_serious() for message in found)
+    assert all(message.is_serious() == message.id.startswith("dref.E") for message in found)
     return [message.id for message in found]
 
 
@@ -36,7 +37,7 @@ def warnings():
         ({"every": 86400, "timezone": "Europe/Berlin"}, ["dref.W093"]),
         ({"expression": "@every 1d", "timezone": "Europe/Berlin"}, ["dref.W093"]),
         ({"expression": crontab(nowfun=timezone.now)}, ["dref.W093"]),
-        ({"every": 5, "using": "fats"}, ["dref.W095"]),
+        ({"every": 5, "using": "fats"}, ["dref.E095"]),
         ({"expression": "30 2 * * * 0"}, ["dref.W096"]),
         ({"expression": "*/90 * * * *"}, ["dref.W096"]),
         ({"expression": "30 2 * * * sun"}, []),
@@ -47,7 +48,7 @@ def warnings():
 )
 def test_options(options, found):
     schedule(**options)(print)
-    assert warnings() == found
+    assert ids() == found
 
 
 @pytest.mark.parametrize(
@@ -67,7 +68,24 @@ def test_options(options, found):
 )
 def test_function_that_cannot_be_called(job, fails):
     schedule(every=5, name="job")(job)
-    assert warnings() == ["dref.W094"] * fails
+    assert ids() == ["dref.E094"] * fails
+
+
+def test_job_whose_arguments_may_be_added_is_only_a_warning():
+    decorated = with_customer(bill)
+    decorated.__signature__ = inspect.signature(bill)
+    with Celery(set_as_current=False) as app:
+        untyped = app.task(bill, typing=False, shared=False)
+        actor = SimpleNamespace(send=print, fn=bill, actor_name="bill")  # as in Dramatiq
+        for number, job in enumerate((decorated, untyped, untyped.s(), actor)):
+            schedule(every=5, name=f"job{number}")(job)
+        assert ids() == ["dref.W094"] * 4
+
+
+def test_alias_is_not_checked_in_a_build_without_backends(settings):
+    settings.DREF_BACKEND = None
+    schedule(every=5, using="fast")(print)
+    assert ids() == []
 
 
 def test_task_that_lacks_arguments():

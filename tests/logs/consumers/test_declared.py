@@ -79,9 +79,9 @@ class TestChecks:
         imports, _without_a_consumer = Log("imports"), Log("chat")
         billing(imports)
         billing(imports, name="mail")
-        (warning,) = check_consumers()
-        assert (warning.id, warning.level) == ("dref.W154", checks.WARNING)
-        assert "Log('imports') has a consumer" in warning.msg
+        (error,) = check_consumers()
+        assert (error.id, error.level) == ("dref.E154", checks.ERROR)
+        assert "Log('imports') has a consumer" in error.msg
         _declared_elsewhere = Log("imports", **bound)
         assert ids() == []
 

@@ -98,4 +98,5 @@ PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 
 DREF_BACKEND = "memory"
 DREF_LIMITS = {"TRUSTED_PROXIES": 0}
+SILENCED_SYSTEM_CHECKS = ["dref.E023"]  # the tests' Redis keeps nothing on the disk
 DREF_TEST_BACKEND = None  # these tests are about the backends themselves

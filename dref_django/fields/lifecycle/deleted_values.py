@@ -1,0 +1,153 @@
+"""Deletes the values of deleted rows after the commit, and leaves them on the instances that may still be used."""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any
+
+from django.db import DatabaseError, models
+
+from dref_django import backends
+from dref_django.core.caught_errors import raise_if_fatal
+from dref_django.core.commands import Reply
+from dref_django.exceptions import DRefError, InvalidValue
+from dref_django.fields import row_origin, row_state
+from dref_django.fields.databases import ownership
+from dref_django.fields.mirror import markers
+from dref_django.fields.row_state import Edited, Staged
+
+from . import early_writes
+from .orphans import existing
+from .writes import Deleted, PendingWrite, apply, batches_applied, read
+
+logger = logging.getLogger("dref_django")
+
+
+def delete(writes: list[PendingWrite], *, keeps_all: bool) -> None:
+    """Deletes the refs of deleted rows, unless another database owns them. A backend error is only logged, because the
+    caller can do nothing about it, unless it has broken a joined transaction.
+
+    `keeps_all` is whether the project's code may still use instances other than the one that it has deleted.
+    """
+    done = []
+    try:
+        writes = _owned(writes)
+        keep_on_instances(writes, keeps_all=keeps_all)
+        for batch in batches_applied(writes):
+            done += batch
+    except DRefError as error:
+        raise_if_fatal(error)
+        logger.warning(
+            "dref: could not delete the refs of deleted rows. Remove them with `manage.py dref prune --delete`. The "
+            "error was: %s",
+            error,
+        )
+
+    # A new row may get the same key, so this process forgets what it has done with the deleted row's refs.
+    for write, _ in done:
+        if write.row is None:
+            early_writes.forget(backends.get_backend(write.using), write.command.name)
+
+    # For a mirrored field, store a marker that the row was deleted. If the row returns from a dump, its column is then
+    # not reset. The markers go in a second batch: a full Redis still deletes, but refuses a batch that stores anything.
+    had_value = [write for write, reply in done if _is_mirrored(write) and reply.existed]
+    try:
+        apply(PendingWrite(write.using, markers.row_deleted(write.command.name)) for write in had_value)
+    except DRefError as error:
+        raise_if_fatal(error)
+        logger.warning(
+            "dref: could not record that rows were deleted. If they are restored from a dump within an hour, their "
+            "mirrored columns will be reset. The error was: %s",
+            error,
+        )
+
+
+def _owned(writes: list[PendingWrite]) -> list[PendingWrite]:
+    # Drop the deletions for a database that is not the owner, such as a staging copy.
+    guards = {write.guard.key: write.guard for write in writes if write.guard is not None}
+    for key, guard in guards.items():
+        owner = guard.foreign_owner()
+        if owner is not None:
+            logger.warning(
+                "dref: the ref values of deleted rows were kept, because they belong to %s. %s", owner, ownership.ADVICE
+            )
+            writes = [write for write in writes if write.guard is None or write.guard.key != key]
+    return writes
+
+
+def _is_mirrored(write: PendingWrite) -> bool:
+    return write.deleted is not None and write.deleted.field.columns is not None
+
+
+# --- rows that exist ------------------------------------------------------------------------------------------------
+
+
+def keys_with_rows(model: type[models.Model], using: str, keys: Iterable[Any]) -> set[Any]:
+    """Returns the keys that have a row. It bypasses managers, which may hide rows."""
+    return existing(models.QuerySet[Any](model, using=using).order_by(), keys)
+
+
+def without_new_rows(writes: list[PendingWrite], using: str) -> list[PendingWrite]:
+    """Drops the deletions whose keys were given to new rows while earlier commit hooks ran."""
+    keys: defaultdict[type[models.Model], set[Any]] = defaultdict(set)
+    for write in writes:
+        # The name differs if another tenant is active by now.
+        if write.deleted and write.deleted.field.pattern.name(write.deleted.pk, using) == write.command.name:
+            keys[write.deleted.field.owner].add(write.deleted.pk)
+    try:
+        reused = {model: keys_with_rows(model, using, of_model) for model, of_model in keys.items()}
+    except DatabaseError as error:
+        raise_if_fatal(error)
+        return writes
+    remaining = []
+    for write in writes:
+        if write.deleted and write.deleted.pk in reused.get(write.deleted.field.owner, ()):
+            give_to_instances(write.deleted, None)  # what is stored belongs to the new row
+        else:
+            remaining.append(write)
+    return remaining
+
+
+# --- the instances of deleted rows ----------------------------------------------------------------------------------
+
+
+def keep_on_instances(writes: list[PendingWrite], *, keeps_all: bool) -> None:
+    """Reads the values that `writes` will delete, for the instance whose `delete()` was called or for all of them."""
+    deletions = {write.key: write.deleted for write in writes if write.deleted is not None}
+    wanted = [key for key, deleted in deletions.items() if (keeps_all or deleted.is_held) and _instances(deleted)]
+    stored = read(wanted)
+    for key, deleted in deletions.items():
+        give_to_instances(deleted, stored.get(key))
+
+
+def give_to_instances(deleted: Deleted, stored: Reply | None) -> None:
+    """Leaves a deleted row's value on its instances. If it was not read, one that doesn't hold it will raise."""
+    field = deleted.field
+    for row in _instances(deleted):
+        held = row_state.loaded_for(row, field.name, (deleted.pk, row._state.db))
+        is_known = stored is not None or held is not None
+        state = row_state.state_of(row, field.name)
+        if is_known and (not isinstance(state, Staged | Edited) or isinstance(state, row_state.Saved)):
+            try:
+                value = row_state.carried(field, stored, held)
+            except InvalidValue:
+                is_known = False
+            else:
+                if value.base is not None or field.has_missing:
+                    row_state.put(row, field.name, value)
+        row_origin.mark_deleted(row, field.name, is_known=is_known)
+
+
+def _instances(deleted: Deleted) -> list[models.Model]:
+    """Returns the row's instances that still depend on its stored value, and were not saved as another row since."""
+    found = []
+    for reference in deleted.instances:
+        row = reference()
+        origin = None if row is None else row_origin.of(row)
+        if row is None or origin is None:
+            continue
+        if origin[0] == deleted.pk and not row_origin.is_deleted(row, deleted.field.name):
+            found.append(row)
+    return found

@@ -1,0 +1,90 @@
+"""Queues the deletion of a row's values when Django has deleted the row. `deleted_values.py` carries it out.
+
+Django also sends `post_delete` for a row that a trigger, a policy or a soft delete has kept, so the database is asked.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections import defaultdict
+from typing import Any
+
+from django.db import connections, models, router
+
+from dref_django.backends.idempotency import new_idempotency_key
+from dref_django.core.commands import Delete
+from dref_django.fields.databases import ownership
+from dref_django.fields.registry import own_fields, ref_fields
+
+from . import commits, deleted_values
+from .writes import Deleted, PendingWrite
+
+
+class _Deletion:
+    """The rows of one `delete()`, so that one query per model finds those that the database has kept."""
+
+    def __init__(self, origin: object) -> None:
+        self.origin = id(origin)
+        """Identifies the instance or queryset whose `delete()` was called."""
+        self.keys: defaultdict[type[models.Model], list[Any]] = defaultdict(list)
+        self.kept: dict[type[models.Model], set[Any]] = {}
+        self.instances: defaultdict[tuple[type[models.Model], Any], list[weakref.ref[Any]]] = defaultdict(list)
+        """By the model that declares a ref field and a key: the instances of that row, also those of child models."""
+
+    def add(self, row: models.Model) -> None:
+        self.keys[type(row)].append(row.pk)
+        for owner in {field.owner for field in ref_fields(type(row))}:
+            self.instances[owner, row.pk].append(weakref.ref(row))
+
+    def has_kept(self, row: models.Model, using: str) -> bool:
+        model = type(row)
+        if model not in self.kept:
+            self.kept[model] = deleted_values.keys_with_rows(model, using, self.keys[model])
+        return row.pk in self.kept[model]
+
+    def __reduce__(self) -> Any:
+        """Pickles as an empty tuple, because a receiver may pickle the instance."""
+        return tuple, ()
+
+
+def before_delete(sender: type[models.Model], instance: Any, using: str | None = None, **signal: object) -> None:
+    """Receives `pre_delete`, which Django sends for all rows before it deletes one."""
+    if "origin" not in signal or using is None:  # sent by hand
+        return
+    connection: Any = connections[using]
+    latest = getattr(connection, "dref_deletion", None)
+    deletion = None if latest is None else latest()
+    if deletion is None or deletion.kept or deletion.origin != id(signal["origin"]):
+        deletion = _Deletion(signal["origin"])
+        connection.dref_deletion = weakref.ref(deletion)
+    deletion.add(instance)
+    instance._state.ref_deletion = deletion
+
+
+def after_delete(sender: type[models.Model], instance: Any, using: str | None = None, **signal: object) -> None:
+    """Receives `post_delete`, and queues the deletion of the row's values for after the commit."""
+    using = using or router.db_for_write(sender, instance=instance)
+    origin = signal.get("origin")
+    deletion = vars(instance._state).pop("ref_deletion", None)
+    fields = own_fields(sender)  # a parent's row sends its own signal if it is deleted
+    if not fields or instance.pk is None:
+        return
+    if not deletion:
+        deletion = _Deletion(origin)
+        deletion.add(instance)
+    if deletion.has_kept(instance, using):
+        return
+    for field in fields:
+        instances = deletion.instances[field.owner, instance.pk]
+        is_held = origin is not None and any(each() is origin for each in instances)
+        _queue(using, Deleted(field, instance.pk, instances, is_held))
+
+
+def _queue(using: str, deleted: Deleted) -> None:
+    field = deleted.field
+    command = Delete(field.pattern.name(deleted.pk, using), op=new_idempotency_key())
+    earlier = commits.waiting(field.ref_using, command.name)
+    if earlier is not None and earlier.row is not None:  # this value will never be stored
+        deleted_values.give_to_instances(deleted, earlier.as_reply())
+    guard = ownership.Ownership(field, using)
+    commits.at_commit(using, PendingWrite(field.ref_using, command, guard=guard, deleted=deleted))

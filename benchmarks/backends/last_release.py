@@ -134,6 +134,8 @@ def run(tree: Path, site: Site, tools: Sequence[Sequence[str]]) -> None:
         backend = {"BACKEND": site.backend, "TIMEOUT": 120}  # valgrind is slow
         if site.backend == "redis":
             backend["OPTIONS"] = get_backend("redis").params.options
+        elif site.backend == "raft":
+            backend["OPTIONS"] = {"DATA_DIR": str(Path(base_dir, "dref-data"))}
         databases = {"default": {**settings.DATABASES["default"], "CONN_MAX_AGE": None}}
         given = {"BASE_DIR": base_dir, "DREF_BACKEND": backend, "DATABASES": databases, "MIDDLEWARE": MIDDLEWARE}
         with connection.cursor() as cursor:  # or the database would report this run's store as a loss

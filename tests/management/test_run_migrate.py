@@ -60,6 +60,7 @@ def project(folder, database, backend):
         "INSTALLED_APPS": ["dref_django", "shop"],
         "DATABASES": {"default": database},
         "DREF_BACKEND": {"TIMEOUT": PATIENCE, "KEY_PREFIX": database["NAME"], **backend},
+        "SILENCED_SYSTEM_CHECKS": ["dref.E023"],  # the tests' Redis keeps nothing on the disk
     }
     (folder / "manage.py").write_text(MANAGE.format(settings))
 

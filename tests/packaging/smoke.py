@@ -14,7 +14,9 @@ from django.core.management import call_command
 
 
 def configure(extra: str, url: str, directory: str) -> None:
-    backend: Any = extra if extra in {"raft", "postgres"} else "memory"
+    backend: Any = "postgres" if extra == "postgres" else "memory"
+    if extra == "raft":
+        backend = {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": Path(directory, "dref-data")}}
     if extra == "redis":
         backend = {"BACKEND": "redis", "OPTIONS": {"URL": url}}
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": Path(directory, "site.sqlite3")}

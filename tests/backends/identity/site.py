@@ -129,6 +129,7 @@ class GuardedSite(ExitStack):
         self.folder = folder
         self.sqlite = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(folder / "db.sqlite3")}
         self.settings = {"INSTALLED_APPS": ["dref_django"], "DATABASES": {"default": self.sqlite}}
+        self.settings["SILENCED_SYSTEM_CHECKS"] = ["dref.E023"]  # its Redis is meant to lose values
         self._started = 0
 
     def use(self, backend, options, **more):

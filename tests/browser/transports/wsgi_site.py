@@ -48,6 +48,7 @@ def set_up():
         "TEMPLATES": TEMPLATES,
         "ROOT_URLCONF": __name__,
         "STATIC_URL": "static/",
+        "DREF_BACKEND": "memory",
     }
     settings.configure(**usual | json.loads(os.environ["SITE_SETTINGS"]))
     django.setup()

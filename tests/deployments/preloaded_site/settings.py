@@ -8,3 +8,4 @@ ROOT_URLCONF = "tests.deployments.preloaded_site.urls"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {"default": json.loads(os.environ["DREF_SITE_DATABASE"])}
 DREF_BACKEND = json.loads(os.environ["DREF_SITE_BACKEND"])
+SILENCED_SYSTEM_CHECKS = ["dref.E023"]  # the tests' Redis keeps nothing on the disk

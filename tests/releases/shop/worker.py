@@ -199,6 +199,7 @@ def main(tree, folder, backend, database):
         MIGRATION_MODULES={"shop": "shop_migrations"},
         DATABASES={"default": database},
         DREF_BACKEND=backend,
+        SILENCED_SYSTEM_CHECKS=["dref.E023"],  # the tests' Redis keeps nothing on the disk
     )
     django.setup()
     orders = Orders()

@@ -37,7 +37,9 @@ def count():
 
 if __name__ == "__main__":
     backend = {"BACKEND": "raft", "TIMEOUT": PATIENCE}
-    settings.configure(BASE_DIR=sys.argv[1], SECRET_KEY="known", INSTALLED_APPS=["dref_django"], DREF_BACKEND=backend)
+    settings.configure(
+        DEBUG=True, BASE_DIR=sys.argv[1], SECRET_KEY="known", INSTALLED_APPS=["dref_django"], DREF_BACKEND=backend
+    )
     django.setup()
     visits = Counter("visits")
     counting = threading.Thread(target=count)

@@ -213,3 +213,10 @@ def test_page_shows_a_very_long_integer(options):
 def test_package_can_be_inspected_before_django_is_set_up():
     code = "import inspect, dref_django; assert 'Lock' in dict(inspect.getmembers(dref_django))"
     subprocess.run([sys.executable, "-c", code], check=True, env={}, timeout=PATIENCE)
+
+
+def test_misspelt_staff_rule_is_not_stored(memory):
+    flag = Flag("new-checkout")
+    with pytest.raises(InvalidValue, match="staff must be true or false, not 'flase'"):
+        flag.roll_out(staff="flase")
+    assert flag.rollout.get() is None

@@ -11,7 +11,7 @@ from ninja.security import HttpBearer
 
 from dref_django import flag_required, limit, lock, once, transaction
 from tests.limits.conftest import clock, own_limits  # noqa: F401
-from tests.support.decorating import async_job, define, job, warnings_of_order
+from tests.support.decorating import async_job, define, job
 
 pytestmark = pytest.mark.usefixtures("clock")
 
@@ -31,18 +31,16 @@ def api(request):
 
 @pytest.mark.parametrize("guard", GUARDS)
 @pytest.mark.parametrize("view", [job, async_job])
-def test_guard_above_a_route_warns_once(api, guard, view, caplog):
-    define(GUARDS[guard](), api.get("/report"), like=view)
-    (warning,) = warnings_of_order(caplog)
-    assert f"{guard} does not guard shop.{view.__name__}" in warning
+def test_guard_above_a_route_raises(api, guard, view):
+    with pytest.raises(TypeError, match=f"{guard} does not guard shop.{view.__name__}"):
+        define(GUARDS[guard](), api.get("/report"), like=view)
 
 
 @pytest.mark.parametrize("guard", GUARDS)
-def test_correct_programs_get_no_warning(api, guard, caplog):
+def test_correct_programs_are_accepted(api, guard):
     view = define(api.get("/report"), GUARDS[guard]())
     api.get("/second-url")(GUARDS[guard]()(view))
     define(api.get("/whole"), decorate_view(GUARDS[guard]()))
-    assert not warnings_of_order(caplog)
 
 
 class ByToken(HttpBearer):

@@ -292,18 +292,17 @@ def test_mistakes_are_named(declare, said):
         declare()
 
 
-def test_async_generator_gets_a_warning(caplog):
+def test_async_generator_is_rejected():
     async def events(request):
         yield "hi"
 
-    limit("1/m")(events)
-    assert "because it is an async generator" in caplog.text
+    with pytest.raises(TypeError, match="because it is an async generator"):
+        limit("1/m")(events)
 
 
-def test_plain_generator_and_async_view_get_no_warning(caplog):
+def test_plain_generator_and_async_view_are_accepted():
     def items(request):  # django-ninja collects it for `response=list[...]`
         yield 1
 
     limit("1/m")(items)
     limit("1/m")(awaiting)
-    assert not caplog.text

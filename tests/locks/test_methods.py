@@ -82,20 +82,11 @@ def test_other_names(guard, name, held):
     assert post(Blocking, guard, name).text == held
 
 
-def test_braces_that_name_nothing_stay_text(caplog):
-    with pytest.warns(Warning, match="braces"):
-        assert post(Blocking, [lock("{billing}"), never_cache], "dispatch").text == "{billing}"
-    assert "match no argument" in caplog.text
-
-
-@pytest.mark.parametrize(
-    ("name", "calls"),
-    [("{order_id}", "all calls"), ("{shop}:{order_id}", "calls with equal values for the other placeholders")],
-)
-def test_warning_of_braces_says_which_calls_share_a_lock(caplog, name, calls):
-    with pytest.warns(Warning, match="braces"):
-        lock(name)(lambda shop, order: None)(1, 7)
-    assert f"{calls} share one lock" in caplog.text
+@pytest.mark.parametrize("guard", GUARDS.values(), ids=GUARDS)
+def test_braces_that_name_nothing_raise(guard):
+    with pytest.raises(TypeError, match=r"match no argument.*: self, request, args, kwargs, pk\."):
+        post(Blocking, [guard("{billing}"), never_cache], "dispatch")
+    assert post(Blocking, [guard("{{billing}}"), never_cache], "dispatch").text == "{billing}"
 
 
 @pytest.mark.parametrize("guard", GUARDS.values(), ids=GUARDS)

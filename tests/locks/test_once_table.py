@@ -97,9 +97,8 @@ class TestSkipped:
 
     def test_after_a_transaction_of_refs_has_failed(self):
         with suppress(OSError), dref_django.transaction():
-            once("report").run(Counter("points").increment)
+            once("report").run(int)
             fail()
-        assert Counter("points").get() == 0
         assert next_call() == "skips"
 
     def test_after_an_edit_has_failed(self):
@@ -150,3 +149,14 @@ def test_retried_webhook_queues_its_task_only_with_non_atomic_requests(settings,
     assert [client.post("/").status_code for _ in range(3)] == [500, 200, 200]
     assert len(tried) == attempts
     assert Order.objects.count() == 1
+
+
+@pytest.mark.usefixtures("dref_isolated")
+class TestInsideATransactionOfRefs:
+    @pytest.mark.parametrize("points", [Counter("points"), Counter("points").on_commit()], ids=["now", "on_commit"])
+    def test_change_of_a_ref_raises_and_is_made_once_in_the_other_order(self, points):
+        with pytest.raises(dref_django.DRefError, match="Put @once above @transaction"), dref_django.transaction():
+            once("report").run(points.increment)
+        for _ in range(2):
+            once("report").run(dref_django.transaction(points.increment))
+        assert Counter("points").get() == 1

@@ -19,7 +19,3 @@ def define(*decorators, like=job):
         function = decorator(function)
     namespace[like.__name__] = function
     return function
-
-
-def warnings_of_order(caplog):
-    return [message for message in caplog.messages if "does not guard" in message]

@@ -1,11 +1,14 @@
-"""The warning about mod_wsgi's sub-interpreters. `tests/ecosystem/test_apache.py` runs the real server."""
+"""mod_wsgi's sub-interpreters. `tests/ecosystem/test_apache.py` runs the real server."""
 
 import sys
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from dref_django import Counter
+from dref_django.backends.retry import NotSent
+from tests.support.kinds import installed, make
 
 
 @pytest.mark.parametrize(
@@ -25,3 +28,30 @@ def test_sub_interpreter_is_logged_once(module, warnings, settings, monkeypatch,
     for alias in ("default", "counts", "default"):
         Counter("views", using=alias).increment()
     assert caplog.text.count("application-group=%{GLOBAL}") == warnings
+
+
+@pytest.mark.usefixtures("dref_isolated")
+@pytest.mark.parametrize(("group", "stored"), [("shop.example|", 1), ("", 0)])
+def test_only_the_main_interpreter_buffers_increments(group, stored, monkeypatch):
+    monkeypatch.setitem(sys.modules, "mod_wsgi", SimpleNamespace(application_group=group))
+    views = Counter("views", flush_interval=3600)
+    views.increment()
+    assert views.get() == stored
+
+
+def test_sub_interpreter_buffers_only_while_the_backend_is_down(request, monkeypatch):
+    def down(*args):
+        raise NotSent("down")
+
+    monkeypatch.setitem(sys.modules, "mod_wsgi", SimpleNamespace(application_group="shop.example|"))
+    with installed(make("memory", request, timeout=0.05)) as backend:
+        views = Counter("views", flush_interval=3600)
+        with monkeypatch.context() as patch:
+            patch.setattr(backend, "send", down)
+            views.increment()
+            with mock.patch.object(backend, "execute") as execute:
+                views.increment()
+            assert not execute.called
+        views.flush()
+        views.increment()
+        assert views.get() == 3

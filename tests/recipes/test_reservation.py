@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dref_django import Counter, DRef, OutOfBounds
+from dref_django import Counter, OutOfBounds
+from dref_django.core.commands import Read
 from tests.recipes.manual import example
 from tests.recipes.races import at_once
 from tests.support.shared_clock import SharedClock
@@ -31,19 +32,19 @@ def shop(clock):
 
 
 @pytest.fixture
-def after_next_read(monkeypatch):
-    """Arranges that another thread makes a call, just after the next `get()` has read its value."""
-    get = DRef.get
+def after_next_read(monkeypatch, any_backend):
+    """Arranges that another thread makes a call, just after the next read of a value."""
+    execute = any_backend.execute
     calls = []
 
-    def get_and_pause(ref):
-        value = get(ref)
-        if calls:
+    def execute_and_pause(commands, **options):
+        replies = execute(commands, **options)
+        if calls and isinstance(commands[0], Read) and commands[0].name.startswith("seat:"):
             with ThreadPoolExecutor(1) as other:
                 other.submit(calls.pop()).result()
-        return value
+        return replies
 
-    monkeypatch.setattr(DRef, "get", get_and_pause)
+    monkeypatch.setattr(any_backend, "execute", execute_and_pause)
     yield calls.append
     assert not calls, "nothing was read"
 

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -100,14 +101,19 @@ async def sell_contended(name):
 
 
 @pytest.mark.parametrize("sale", [sell, sell_contended])
-async def test_transaction_logs_the_changes_that_it_drops(sale, caplog):
-    async for name in cancelled_everywhere(sale):
-        is_sold = await Counter(name).aget() % 100 == 1
-        if is_sold and await Counter(f"{name}-shipped").aget() != 2 * 7777:
-            (message,) = losses(caplog)
-            assert message.count(f"{name}-shipped") == 1
-            assert "7777" not in message
-        caplog.clear()
+async def test_transaction_commits_with_all_its_later_changes_or_not_at_all(sale, caplog):
+    async def until_threads_end(name):
+        try:
+            await sale(name)
+        finally:
+            threads.submit(int).result(PATIENCE)
+
+    with ThreadPoolExecutor(1) as threads:
+        asyncio.get_running_loop().set_default_executor(threads)
+        async for name in cancelled_everywhere(until_threads_end):
+            sold = await Counter(name).aget() % 100
+            assert await Counter(f"{name}-shipped").aget() == sold * 2 * 7777
+    assert not losses(caplog)
 
 
 async def test_transaction_that_is_cancelled_in_its_body_logs_nothing(caplog):

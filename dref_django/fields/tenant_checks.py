@@ -22,7 +22,7 @@ from .registry import declared_fields
 
 _HINT: Final = (
     "Before 0.9.2, async code and threads stored the values of all tenants there. To move them to their tenants, see "
-    '"Values under public/" in docs/reference/upgrading.md.'
+    '"Stored data of earlier releases" in CHANGELOG.md.'
 )
 
 
@@ -32,7 +32,7 @@ def check_public_values() -> list[checks.CheckMessage]:
         with suppress(DRefError, ImproperlyConfigured):  # the checks of the backend report these
             if field.pattern.has_schemas and (prefix := _unread_prefix(field)) is not None:
                 text = f"Values of {field} are stored under {label(prefix)!r}, but no public table has its rows."
-                # docs: `--deploy`: values of tenants' rows are stored under `public/`; see docs/reference/upgrading.md
+                # docs: `--deploy`: values of tenants' rows are stored under `public/`, by a release before 0.9.2
                 messages.append(checks.Warning(text, hint=_HINT, id="dref.W123"))
     return messages
 

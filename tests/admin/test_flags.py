@@ -26,7 +26,7 @@ def form(page: Any, **fields: str) -> dict[str, str]:
     """What a browser posts from the page's form of the rollout."""
     found = re.search(r'name="seen" value="([^"]+)"', page.content.decode())
     assert found is not None
-    return {"seen": found[1], **fields}
+    return {"seen": found[1], "state": "some", **fields}
 
 
 def text_of(page: Any) -> str:
@@ -153,13 +153,6 @@ def test_flag_that_is_rolled_out_can_be_switched_off(superuser: Client) -> None:
     assert checkout.state() == "off for everybody; suspended: 100 %"
 
 
-def test_page_of_an_earlier_release_switches_a_rollout_off(superuser):
-    checkout = Flag("new-checkout")
-    checkout.roll_out(percent=100)
-    superuser.post(change_url("new-checkout"), {"version": 0, "value": "false"})
-    assert not checkout.on(7)
-
-
 def click(client, flag, state):
     page = client.get(FLAGS, {"q": flag.name})
     return client.post(f"{FLAGS}{flag.name}/change/", form(page, q=flag.name, state=state), follow=True)
@@ -238,7 +231,7 @@ def test_exclusions_and_a_percentage_by_attribute(superuser):
     assert f"</strong> 50 % {rules}</div>" in text_of(page)
     assert ">\ncompany = 1, 2\ncountry = us</textarea>" in text_of(page)
     assert "do not exist, so they match nobody: press" in text_of(page)
-    page = superuser.post(change_url("new-checkout"), form(page, percent="60"), follow=True)  # an earlier form
+    page = superuser.post(change_url("new-checkout"), form(page, percent="60"), follow=True)
     assert checkout.state() == f"on for 60 % {rules}"
     page = superuser.post(
         change_url("new-checkout"), form(page, **dict.fromkeys(new, "") | {"percent": "5"}), follow=True

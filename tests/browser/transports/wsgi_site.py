@@ -48,7 +48,6 @@ def set_up():
         "TEMPLATES": TEMPLATES,
         "ROOT_URLCONF": __name__,
         "STATIC_URL": "static/",
-        "DREF_BACKEND": "memory",
     }
     settings.configure(**usual | json.loads(os.environ["SITE_SETTINGS"]))
     django.setup()

@@ -1,0 +1,86 @@
+"""Gives django-import-export a widget for each `DRefField`. Without one, it would import every value as a string."""
+
+from __future__ import annotations
+
+import json
+import sys
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final
+
+from dref_django.core.codecs.scalars import real_class
+from dref_django.fields.plain_values import MISFIT
+from dref_django.inputs.records import without_none
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
+
+_COLUMNS: Final[dict[object, str]] = {
+    bool: "BooleanField",
+    int: "BigIntegerField",
+    float: "FloatField",
+    Decimal: "DecimalField",
+    real_class(date): "DateField",
+    time: "TimeField",
+    real_class(datetime): "DateTimeField",
+    timedelta: "DurationField",
+}
+"""By a value's type: the kind of column whose widget it gets."""
+
+
+def install() -> None:
+    """Registers the widgets if the project has imported django-import-export, which needn't be an installed app.
+
+    A field calls this in `get_internal_type()`, which that package calls just before it looks for a widget.
+    """
+    resource = getattr(sys.modules.get("import_export.resources"), "ModelResource", None)
+    if resource is not None and not hasattr(resource, "get_ref_widget"):
+        resource.get_ref_widget = classmethod(_widget_for)
+        resource.WIDGETS_MAP.setdefault("DRefField", "get_ref_widget")
+
+
+def _widget_for(resource: Any, field: DRefField[Any]) -> Any:
+    """Returns the widget class of a column of the same type, or else one for JSON."""
+    kind, is_optional = without_none(field.value_type)
+    if kind is str:
+        return partial(sys.modules["import_export.widgets"].CharWidget, allow_blank=not is_optional)
+    if isinstance(kind, type) and real_class(kind) in _COLUMNS:
+        return resource.WIDGETS_MAP[_COLUMNS[real_class(kind)]]
+    return partial(_json_widget(), field)
+
+
+@cache
+def _json_widget() -> type:
+    from import_export.widgets import Widget
+
+    class RefWidget(Widget):  # type: ignore[misc]
+        """Writes a value as JSON, and reads it with its type. A string needs quotes only if it looks like JSON."""
+
+        def __init__(self, field: DRefField[Any], **options: Any) -> None:
+            super().__init__(**options)
+            self._values = field.plain_values
+
+        def clean(self, value: Any, row: Any = None, **kwargs: Any) -> Any:
+            if value in (None, ""):
+                return None
+            try:
+                if _begins_like_json(value):
+                    json.loads(value)  # a field without a type would store a mistyped dict as a string
+                return self._values.read(value)
+            except MISFIT as error:
+                raise ValueError(str(error)) from error  # the package reports it as an invalid cell
+
+        def render(self, value: Any, obj: Any = None, **kwargs: Any) -> str:
+            if value is None:
+                return ""
+            plain = self._values.dumped(value)
+            if isinstance(plain, str) and not _begins_like_json(plain):
+                return plain
+            return json.dumps(plain, ensure_ascii=False)
+
+    return RefWidget
+
+
+def _begins_like_json(cell: Any) -> bool:
+    return isinstance(cell, str) and cell.lstrip().startswith(("{", "["))

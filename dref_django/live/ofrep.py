@@ -26,6 +26,7 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from dref_django.backends import settings as conf
 from dref_django.core.addresses import removed_prefix
+from dref_django.exceptions import Unavailable
 from dref_django.refs.declared import declared_names, known_ref
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag
@@ -77,7 +78,11 @@ async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALI
     except _Refused as refused:
         return JsonResponse({"key": key, **refused.answer}, status=400)
     for ref in await _allowed(caller, [ref for ref in _declared(using, key) if ref.name == key]):
-        if (result := await _result(ref, visitor)) is not None:
+        try:
+            result = await _result(ref, visitor)
+        except Unavailable:
+            return _unavailable()
+        if result is not None:
             return JsonResponse(result, status=400 if "errorCode" in result else 200)
     # The same for a flag that the caller may not watch: nobody learns which names exist.
     return JsonResponse({"key": key, "errorCode": "FLAG_NOT_FOUND"}, status=404)
@@ -100,7 +105,10 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
         visitor = await _visitor(request, caller)
     except _Refused as refused:
         return JsonResponse(refused.answer, status=400)
-    answer: dict[str, Any] = {"flags": [result for ref in refs if (result := await _result(ref, visitor))]}
+    try:
+        answer: dict[str, Any] = {"flags": [result for ref in refs if (result := await _result(ref, visitor))]}
+    except Unavailable:
+        return _unavailable()
     if refs and isinstance(request, ASGIRequest) and await _is_known_to_stream(request, caller):
         address = removed_prefix(request) + request.path
         answer["eventStreams"] = [{"type": "sse", "endpoint": {"requestUri": address}}]
@@ -125,6 +133,11 @@ async def _is_known_to_stream(request: HttpRequest, caller: Any) -> bool:
 def _unauthorized() -> HttpResponse:
     answer = {"errorCode": "GENERAL", "errorDetails": "the request has no valid key or session"}
     return JsonResponse(answer, status=401, headers={"WWW-Authenticate": "Bearer"})
+
+
+def _unavailable() -> HttpResponse:
+    """Fails the whole request: an error for one flag would make a client replace its last value with its default."""
+    return JsonResponse({"errorDetails": "the backend is down"}, status=503)
 
 
 def _declared(using: str, prefix: str = "") -> list[DRef[Any]]:
@@ -180,6 +193,8 @@ async def _result(ref: DRef[Any], visitor: Visitor) -> dict[str, Any] | None:
             variant = "current"
             reason = Reason.STATIC.value
             json.dumps(value, allow_nan=False)  # a NaN would make the whole answer unreadable
+    except Unavailable:
+        raise
     except Exception:  # the text may show the stored value, or the project's code
         logger.exception("dref: %r could not be evaluated for OFREP; the client uses its default", ref.name)
         return {"key": ref.name, "errorCode": "GENERAL", "errorDetails": "the evaluation failed; see the server's log"}

@@ -11,8 +11,10 @@ from django.template import Context
 from django.templatetags.static import static
 from django.utils.html import format_html
 
+from dref_django.refs.shared_html import is_in_cached_fragment
+
 from .elements import attributes_of
-from .render_cache import is_in_cached_fragment, once_per_render
+from .render_cache import once_per_render
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:

@@ -23,6 +23,7 @@ def forgetting_new_refs():
     that the test has imported.
     """
     before = [ref for register in REGISTERS for ref in declared._living(register)]
+    classes = declared.declared_classes().keys()
     known_modules = len(sys.modules)
     yield
     kept = set(map(id, before))
@@ -35,3 +36,6 @@ def forgetting_new_refs():
         for key, ref in register.copy().items():
             if id(ref) not in kept and "<locals>" in (ref.attribute or "<locals>"):
                 register.pop(key, None)
+    for path in declared.declared_classes().keys() - classes:
+        if "<locals>" in path:
+            declared._classes.pop(path, None)

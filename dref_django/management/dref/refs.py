@@ -13,6 +13,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.commands import ABSENT, check_name
+from dref_django.core.names import grouped
 from dref_django.core.partial_work import cause_of
 from dref_django.exceptions import (
     CounterOverflow,
@@ -29,6 +30,7 @@ from dref_django.refs import catalog
 from dref_django.refs.history import acting
 from dref_django.refs.ref import watch
 from dref_django.rollouts.flag import flag_for, running_rollout
+from dref_django.rollouts.names import refuse_attribute_name
 from dref_django.streams.change import Change
 
 from .console import exits
@@ -233,7 +235,7 @@ class DeleteCommand(MultiStepCommand):
         add_ref(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        name = ref_name(options)
+        name = grouped(options["name"], options["group"])
         using = options["using"]
         catalog.refuse_reserved(name)
         (ref,) = catalog.find_all([name], using=using)
@@ -241,6 +243,7 @@ class DeleteCommand(MultiStepCommand):
         has_rules = catalog.find(rules.name, using=using) is not None
         # The history outlives a value that has expired or was deleted.
         if ref.version == ABSENT and not has_rules and not erase_history(name, using, self.stderr):
+            refuse_attribute_name(name, using)  # only now: a value that was stored under that name can be deleted
             if catalog.find(name, using=using) is None:
                 raise CommandError(why_unknown("ref", name, using, declared_refs), returncode=exits.USAGE)
             raise CommandError(f"{ref.label!r} has no stored value. Nothing was deleted.", returncode=exits.NO)
@@ -304,6 +307,7 @@ class WatchCommand(BaseCommand):
         """
         if prefix_of(given, self.stderr) != given:
             return given
+        refuse_attribute_name(given, using)
         found, _ = catalog.page(given and check_name(given), limit=1, using=using)
         if found and found[0].name == given:
             return given

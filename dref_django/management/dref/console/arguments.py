@@ -21,6 +21,7 @@ from dref_django.exceptions import InvalidValue
 from dref_django.inputs.reader import read_text
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names
+from dref_django.rollouts.names import refuse_attribute_name
 
 from . import exits
 from .lookup import why_unknown
@@ -53,7 +54,10 @@ def add_ref(parser: CommandParser) -> None:
 
 
 def ref_name(options: dict[str, Any]) -> str:
-    return grouped(options["name"], options["group"])
+    """Returns the ref's stored name. Raises `InvalidName` for the attribute of a flag that has another name."""
+    name = grouped(options["name"], options["group"])
+    refuse_attribute_name(name, options["using"])
+    return name
 
 
 def add_new(parser: CommandParser) -> None:

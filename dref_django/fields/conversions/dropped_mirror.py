@@ -21,7 +21,8 @@ from dref_django.fields.databases.ownership import ADVICE, Ownership
 from dref_django.fields.definitions import DRefField
 from dref_django.fields.mirror.columns import Columns
 from dref_django.fields.mirror.comparison import Comparison, MirrorSource, Pair
-from dref_django.fields.operations import Destination
+
+from .destination import Destination
 
 SHOWN: Final = 20
 

@@ -31,13 +31,22 @@ from dref_django.fields.definitions import DRefField
 from dref_django.fields.mirror.columns import pages
 from dref_django.fields.mirror.comparison import falls_short
 from dref_django.fields.names import Label
-from dref_django.fields.operations import COPIED, CopyToRefs, Destination, FinishCopyToRefs, late_changes
+from dref_django.fields.operations import COPIED, CopyToRefs, FinishCopyToRefs
 from dref_django.fields.registry import ref_field
 from dref_django.fields.renames.history import FieldHistory, Rename, all_operations
 
 from . import reversal
+from .destination import Destination
 from .dropped_mirror import find_ahead, save_ahead
-from .old_columns import all_rows, column_names, require_backend
+from .old_columns import (
+    all_rows,
+    column_names,
+    default_of,
+    has_constant_default,
+    is_restricted,
+    late_changes,
+    require_all_rows,
+)
 
 
 class GuardOperation(Step):
@@ -73,7 +82,10 @@ class PlannedMigrations:
             return called.app not in self._migrated_apps
         if not router.allow_migrate_model(self.alias, model):
             return True
-        return has_table(connections[self.alias], model._meta.db_table) and not all_rows(model, self.alias).exists()
+        if not has_table(connections[self.alias], model._meta.db_table):
+            return False
+        rows = all_rows(model, self.alias)
+        return not is_restricted(rows) and not rows.exists()
 
     def check_columns(self, moved: Collection[Rename]) -> None:
         """Raises `CommandError` if a planned migration would lose values by copying a column to refs or dropping it.
@@ -89,6 +101,10 @@ class PlannedMigrations:
                 elif isinstance(operation, migrations.RemoveField) and self._migrated_apps and not self.backwards:
                     self._check_drop(migration, operation, earlier)
                 earlier.append((migration.app_label, operation))
+        for migration, _ in () if self.backwards else self.plan:
+            for operation in all_operations(migration.operations):
+                if isinstance(operation, CopyToRefs) and not operation.is_in_one_run:
+                    _require_default(migration, operation, self.alias)
 
     def check_reversal(self) -> None:
         """Adds checks to a backwards plan, to stop it early if ref values cannot be copied back into their columns."""
@@ -116,6 +132,7 @@ class PlannedMigrations:
         if (called.app, called.model) not in state.models:
             return
         rows = all_rows(state.apps.get_model(called.app, called.model), self.alias)
+        require_all_rows(rows)
         if operation.destination is None:
             reversal.refuse_without_field(migration, called, rows)
         elif not operation.destination.lacks_copy:
@@ -152,7 +169,7 @@ class PlannedMigrations:
         earlier_copies = [each for app, each in earlier if _copies(column, app, each)]
         for each in earlier_copies:
             if isinstance(each, CopyToRefs):
-                each.is_finish_planned = not self.backwards
+                each.is_in_one_run = operation.is_in_one_run = not self.backwards
         field = _ref_field(labels)
         operation.destination = None
         if field is None:  # the operation raises an error itself if it has rows to copy
@@ -171,8 +188,10 @@ class PlannedMigrations:
             return
         stored = self._stored(present, operation.column, earlier)
         if not self.backwards:
-            if stored is not None:
-                require_backend(field, *stored)
+            # An earlier operation may lift the row-level security. The operation itself checks again.
+            may_lift = any(isinstance(each, migrations.RunSQL) or runs_own_code(each) for _, each in earlier)
+            if stored is not None and not may_lift:
+                require_all_rows(stored[0])
             operation.destination.may_write(self.alias)
         if isinstance(operation, CopyToRefs) and not self.backwards:
             if stored is not None:
@@ -181,7 +200,10 @@ class PlannedMigrations:
         # The column is about to be dropped or overwritten, so the store must really have its values.
         if not self.backwards and earlier_copies:
             return
-        self._check_store(migration, operation, column, Destination(field, present, was_empty=False), stored)
+        refs = Destination(field, present, was_empty=False)
+        self._check_store(migration, operation, column, refs, stored)
+        if not self.backwards and stored is not None and (copied := _copied_values(column, *stored)) is not None:
+            operation.refuse_guessing(refs, *stored, copied)
 
     def _check_store(
         self,
@@ -285,9 +307,28 @@ def _copies(column: Label, app: str, operation: Any) -> bool:
     return is_copy and (app, operation.model_name.lower(), operation.column) == column
 
 
+def _require_default(migration: migrations.Migration, operation: CopyToRefs, alias: str) -> None:
+    """Raises `CommandError` if `FinishCopyToRefs` could not tell the values of rows that are inserted until it runs.
+
+    It treats a new row whose column has the default as unwritten, so that must also be the value of an unwritten ref.
+    """
+    if operation.destination is None or operation.destination.was_empty:
+        return
+    column = reversal.column_at(migration, operation, alias)
+    field = operation.destination.field
+    missing = field.decode(None)
+    if column is not None and (not has_constant_default(column) or default_of(column) not in (None, missing)):
+        raise CommandError(
+            f"{migration} was not started: rows that are inserted before FinishCopyToRefs could get wrong values of "
+            f"{field}. Give {operation.model_name}.{operation.column} default={missing!r:.80} in an operation before "
+            "CopyToRefs, and don't write it in the new release. Or stop the site, and apply both operations at once."
+        )
+
+
 def _refuse_only_copy(
     field: DRefField[Any], migration: migrations.Migration, label: Label, rows: models.QuerySet[Any], column: str
 ) -> None:
+    require_all_rows(rows)
     default, destination = field.decode(None), Destination(field, field.pattern.label, was_empty=False)
     for page in pages(rows, column):
         values = {pk: value for pk, value in page if value not in (None, default)}
@@ -300,7 +341,6 @@ def _refuse_only_copy(
                     f"False in the migration, and put CopyToRefs{arguments} and FinishCopyToRefs{arguments} from "
                     "dref_django.fields.operations before its RemoveField. To drop them, rename the column first."
                 )
-    require_backend(field, rows, column)
 
 
 def _copied_values(label: Label, rows: models.QuerySet[Any], column: str) -> RawSQL | None:
@@ -342,6 +382,7 @@ def _refuse_late_changes(
 ) -> None:
     if (copied := _copied_values(label, rows, column)) is None:
         return
+    require_all_rows(rows)
     for pk, _, _ in late_changes(rows, column, copied):
         raise CommandError(
             f"{migration} would drop the column {label.model}.{label.field}, which was changed after CopyToRefs, for "

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
 from django.core.management import CommandError
 from django.db import connections, models
-from django.db.models.functions import Cast, Collate
+from django.db.models.functions import Cast, Coalesce, Collate
 
-from dref_django.backends import settings as conf
+from dref_django.core.progress import progress_printer
 from dref_django.core.tables import has_table
-from dref_django.fields.definitions import DRefField
 from dref_django.fields.mirror.columns import pages
 
 _EXACT_TEXT: Final[dict[str, Callable[[Cast], models.Func]]] = {
@@ -21,6 +21,12 @@ _EXACT_TEXT: Final[dict[str, Callable[[Cast], models.Func]]] = {
     "mysql": partial(models.Func, function="HEX"),  # even its `_bin` collations ignore trailing spaces
 }
 """For each database, a form of a text in which it ignores no difference."""
+_IS_RESTRICTED: Final = (
+    "SELECT row_security_active(own) AND pg_relation_size(own) + "
+    "(SELECT coalesce(sum(pg_relation_size(relid)), 0) FROM pg_partition_tree(own)) > 0 "
+    "FROM to_regclass(%(table)s) AS own"
+)
+"""A table without any stored page, as in a new database, has no rows to hide."""
 
 
 def all_rows(model: type[models.Model], alias: str) -> models.QuerySet[Any]:
@@ -31,6 +37,25 @@ def all_rows(model: type[models.Model], alias: str) -> models.QuerySet[Any]:
     # A custom manager may also reveal rows, by choosing the tenant for row-level security.
     plain: models.QuerySet[Any] = models.QuerySet(model, using=alias)
     return max(plain, managed, key=lambda rows: rows.count())
+
+
+def is_restricted(rows: models.QuerySet[Any]) -> bool:
+    """Whether PostgreSQL's row-level security may hide some of the table's rows from this connection."""
+    connection = connections[rows.db]
+    if connection.vendor != "postgresql":
+        return False
+    with connection.cursor() as cursor:
+        cursor.execute(_IS_RESTRICTED, {"table": connection.ops.quote_name(rows.model._meta.db_table)})
+        return bool(cursor.fetchone()[0])
+
+
+def require_all_rows(rows: models.QuerySet[Any]) -> None:
+    """Raises `CommandError` if row-level security may hide rows, whose values would be lost with their column."""
+    if is_restricted(rows):
+        raise CommandError(
+            f"No column of {rows.model._meta.label} was converted: row-level security may hide rows, whose values "
+            "would be lost. Run migrate with a database role that has BYPASSRLS."
+        )
 
 
 def column_names(rows: models.QuerySet[Any]) -> set[str]:
@@ -60,6 +85,38 @@ def may_differ(rows: models.QuerySet[Any], column: str, other: str) -> models.Qu
     return rows.filter(~models.Q(dref_text=models.F("dref_other_text")) | has_null)
 
 
+def late_changes(rows: models.QuerySet[Any], column: str, copied: Any) -> Iterator[tuple[Any, ...]]:
+    """Yields (primary key, value, copied value) for each row whose column has changed since `CopyToRefs` ran.
+
+    If a row has no copied value, for example because it was inserted later, the column's default counts as copied.
+    """
+    field: Any = rows.model._meta.get_field(column)
+    before = Coalesce(copied, models.Value(default_of(field), output_field=field))
+    # A NULL that was copied has not changed, whatever the default is.
+    rows = rows.alias(dref_copied=copied).exclude(dref_copied__isnull=True, **{f"{column}__isnull": True})
+    candidates = may_differ(rows.annotate(dref_before=before), column, "dref_before")
+    for page in pages_with_progress(candidates, column, "dref_before"):
+        yield from (row for row in page if row[1] != row[2])
+
+
+def pages_with_progress(rows: models.QuerySet[Any], *fields: str) -> Iterator[list[tuple[Any, ...]]]:
+    """Yields the rows in chunks, and prints progress.
+
+    Each message begins with a line break, because `migrate` leaves its line open to append " OK".
+    """
+    progress = progress_printer(lambda line: sys.stderr.write(f"\n    {line}"))
+    count = 0
+    for page in pages(rows, *fields):
+        yield list(map(with_bytes, page))
+        count += len(page)
+        progress(f"rows of {rows.model._meta.label}", count)
+
+
+def with_bytes(row: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Replaces each `memoryview`, which psycopg2 returns for a `BinaryField`, by the `bytes` of other drivers."""
+    return tuple(bytes(value) if isinstance(value, memoryview) else value for value in row)
+
+
 def default_of(column: Any) -> Any:
     """Returns the model field's `default` or `db_default`, or None if the database computes it."""
     if column.has_default() or column.db_default is models.NOT_PROVIDED:
@@ -84,16 +141,3 @@ def has_constant_default(column: Any) -> bool:
 
 def _is_expression(value: object) -> bool:
     return hasattr(value, "resolve_expression")
-
-
-def require_backend(field: DRefField[Any], rows: models.QuerySet[Any], *columns: str) -> None:
-    """Raises `CommandError` if the columns have values for `field`, but a production site has not set its backend."""
-    if not conf.is_forgotten() or conf.is_test_run():
-        return
-    empty = (None, field.decode(None))
-    for page in pages(rows, *columns):
-        if any(value not in empty for _, *values in page for value in values):
-            raise CommandError(
-                f"The column for {field} was not converted: DREF_BACKEND is not set, so its values would be lost when "
-                'this command ends. Set it to the backend of the site, or to "memory" if the values are not needed.'
-            )

@@ -16,8 +16,9 @@ from django.db.migrations.operations.base import Operation
 from dref_django.core.hooks.migration_steps import runs_own_code
 from dref_django.fields.mirror.columns import pages
 from dref_django.fields.names import Label
-from dref_django.fields.operations import Destination
 from dref_django.fields.renames.history import all_operations
+
+from .destination import Destination
 
 
 def may_change_data(operation: Operation) -> bool:
@@ -41,7 +42,7 @@ def refuse_misfits(
     migration: migrations.Migration, operation: Any, source: Destination, rows: models.QuerySet[Any]
 ) -> None:
     """Raises `CommandError` if an integer or `CharField` column would reject or cut short a ref's value."""
-    column = _column(migration, operation, rows.db)
+    column = column_at(migration, operation, rows.db)
     if not isinstance(column, models.IntegerField | models.CharField):
         return
     for page in pages(rows):
@@ -54,12 +55,14 @@ def refuse_misfits(
                 )
 
 
-def _column(migration: migrations.Migration, operation: Any, alias: str) -> object:
+def column_at(migration: migrations.Migration, operation: Any, alias: str) -> Any:
     """Returns the model field that a `CopyToRefs` or `FinishCopyToRefs` copies from, as it is at that operation."""
     key = (migration.app_label, migration.name)
     loader = MigrationLoader(connections[alias])
     if key not in loader.graph.nodes:  # a squashed migration has replaced it
         loader = MigrationLoader(connections[alias], replace_migrations=False)
+    if key not in loader.graph.nodes:  # it has no file
+        return None
     state = loader.project_state(key, at_end=False)
     for each in all_operations(migration.operations):
         if each is operation:

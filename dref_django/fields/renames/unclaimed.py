@@ -102,8 +102,6 @@ def is_column(label: str) -> bool:
 
 def find(*, sample: bool = False) -> list[Unclaimed]:
     """Returns the values in all backends that a rename seems to have left behind. `sample` limits the names read."""
-    if sample and conf.is_forgotten() and not backends.in_use():
-        return []  # a new memory backend would be empty, and would log that no backend is set
     found: dict[tuple[object, ...], Unclaimed] = {}
     for using in conf.aliases():
         if sample and backends.get_backend(using).would_create_store():

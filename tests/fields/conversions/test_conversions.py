@@ -19,7 +19,6 @@ ROWS = """
             return [Product.stock.at(pk).get() for (pk,) in sql("SELECT id FROM shop_product ORDER BY id")]
 """
 START = TOOLS + ROWS
-FILL = 'RunSQL("UPDATE shop_product SET `before` = 900")'
 
 
 @pytest.fixture
@@ -53,20 +52,44 @@ def test_late_writes_count_once_however_often_the_second_release_is_applied(conv
     assert "dref:" not in converting(options).run(START + program)
 
 
-@pytest.mark.parametrize("options", ["", "db_default=models.functions.Abs(0)"])
-def test_without_a_constant_default_both_migrations_warn(converting, options):
+@pytest.mark.parametrize("options", ["", "db_default=models.functions.Abs(0)", "default=5"])
+def test_first_release_stops_unless_the_column_has_the_default_of_the_ref(converting, options):
     site = converting(options)
-    assert "no constant default" in site.run(START + '        insert(5), succeeds("migrate shop 0002")')
+    site.run(START + '        insert(5), refused("migrate shop 0002", "Give Product.before default=0")')
+    with_default = f'AlterField("product", "before", models.IntegerField(default=0)), {COPY}'
+    site.migration("shop.0002", "shop.0001_initial", with_default, atomic=False)
     program = """
-        sql("UPDATE shop_product SET `before` = 6"), insert(0, 10, 3)
-        Product.stock.at(2).set(40), Product.stock.at(4).set(3)
+        succeeds("migrate shop 0002"), insert(0, 10)
+        Product.stock.at(2).set(40), Product.stock.at(3).increment()
         succeeds("migrate")
-        assert stocks() == [6, 0, 10, 3]
+        assert stocks() == [5, 40, 11]
     """
-    logged = site.run(START + program)
-    assert "row 2 was 40" in logged
-    assert "row 3 was 0" in logged
-    assert logged.count("dref:") == 2
+    assert "dref:" not in site.run(START + program)
+
+
+@pytest.mark.parametrize(("keep", "expected"), [("refs", [6, 40, 3, 0, 8]), ("column", [6, 0, 3, 10, 8])])
+def test_second_release_stops_at_a_new_row_whose_column_may_be_a_placeholder(converting, keep, expected):
+    site = converting("")
+    program = """
+        succeeds("migrate shop 0002"), insert(6, 0, 3, 10, 8)
+        sql("UPDATE shop_product SET before_copied = 5 WHERE id = 1")
+        for pk, stock in [(1, 5), (2, 40), (3, 3), (4, 0)]:
+            Product.stock.at(pk).set(stock)
+        refused("migrate", "the row 4", 'keep="refs"')
+        assert stocks() == [5, 40, 3, 0, 0]
+    """
+    site.run(START + program)
+    site.migration("shop.0003", "shop.0002", FINISH.replace('"stock"', f'"stock", keep="{keep}"'), atomic=False)
+    site.run(START + f'        succeeds("migrate"); assert stocks() == {expected}, stocks()')
+
+
+def test_placeholder_that_equals_the_default_leaves_the_ref(converting):
+    program = """
+        succeeds("migrate shop 0002"), insert(0), Product.stock.at(1).set(40)
+        succeeds("migrate")
+        assert stocks() == [40]
+    """
+    converting("").run(START + program)
 
 
 def test_offline_conversion_needs_no_default(converting):
@@ -119,45 +142,30 @@ class Hiding(models.Manager):
     converting(head=head).run(START + program)
 
 
-def test_backend_must_be_set_only_if_values_would_be_lost(converting):
+def test_backend_must_be_set_unless_the_table_is_empty(converting):
     site = converting()
-    program = """
-        succeeds("migrate"), succeeds("migrate shop 0001")
-        insert(0), succeeds("migrate"), succeeds("migrate shop 0001")
-        insert(900), refused("migrate", "DREF_BACKEND is not set")
-        assert sql("SELECT * FROM shop_product") == [(1, 0), (2, 900)]
+    refused = """
+        from django.core.exceptions import ImproperlyConfigured
+        before = manage("showmigrations shop"), sql("SELECT * FROM shop_product")
+        try:
+            manage({!r})
+        except ImproperlyConfigured as error:
+            assert "DREF_BACKEND is not set" in str(error)
+        assert (manage("showmigrations shop"), sql("SELECT * FROM shop_product")) == before
     """
-    site.run(START + program, DREF_BACKENDS=None)
-    there_and_back = START + '        succeeds("migrate"), succeeds("migrate shop 0001")'
-    assert "exist only in this process" in site.run(there_and_back, DREF_BACKENDS=None, DEBUG=True)
-    assert "dref:" not in site.run(there_and_back, DREF_BACKENDS={"default": "memory"})
+    empty = '        succeeds("migrate"), succeeds("migrate shop 0001"), insert(900)'
+    site.run(START + empty + refused.format("migrate"), DREF_BACKENDS=None)
     site.run(START + '        succeeds("migrate shop 0002")')
-    site.run(START + '        refused("migrate", "DREF_BACKEND is not set")', DREF_BACKENDS=None)
+    site.run(START + refused.format("migrate"), DREF_BACKENDS=None)
+    site.run(START + '        succeeds("migrate")')
+    site.run(START + refused.format("migrate shop 0001"), DREF_BACKENDS=None)
+    site.run(START + "        assert stocks() == [900]")
 
 
-@pytest.mark.parametrize(
-    "operations",
-    [
-        f"{FILL}, {COPY}",
-        (
-            f'{FILL}, RenameField("product", "before", "stock"), '
-            'RunPython(lambda *_: __import__("shop").models.Product.stock.at(1).set(900)), '
-            'RemoveField("product", "stock")'
-        ),
-    ],
-    ids=["filled", "copied"],
-)
-def test_backend_must_be_set_for_a_column_that_the_migration_handles_itself(converting, operations):
-    site = converting()
-    site.migration("shop.0002", "shop.0001_initial", operations, atomic=False)
-    site.migration("shop.0003", "shop.0002", "")
-    site.run(START + '        insert(0), refused("migrate", "DREF_BACKEND is not set")', DREF_BACKENDS=None)
-
-
-def test_column_that_was_restored_without_the_backend_does_not_overwrite_the_refs(converting):
+def test_column_that_was_restored_with_another_backend_does_not_overwrite_the_refs(converting):
     site = converting()
     site.run(START + '        insert(900), succeeds("migrate"), succeeds("migrate shop 0001"), succeeds("migrate")')
-    site.run(START + '        succeeds("migrate shop 0001")', DREF_BACKENDS=None)
+    site.run(START + '        succeeds("migrate shop 0001")', DREF_BACKENDS={"default": "memory"})
     program = """
         refused("migrate", "already has 900")
         assert stocks() == [900]

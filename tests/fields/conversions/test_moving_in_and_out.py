@@ -209,16 +209,16 @@ def test_values_are_copied_where_a_router_puts_the_model(site):
     run(site, f"{migrate}; assert Article.objects.get().views == 7")
 
 
-def test_obvious_way_out_warns_without_asking_the_backend(site):
+def test_obvious_way_out_stops_without_asking_the_backend(site):
     site.models(REF.replace("()", '(name="seen:{pk}")'))
     run(site, 'manage("makemigrations shop"), succeeds("migrate"), Article.objects.create().views.set(7)')
     site.models(COLUMN.replace("Article", "Post") + "\n    other = models.IntegerField(default=0)")
     site.migration("shop.0002", "shop.0001_initial", 'RenameModel("Article", "Post")')
     program = """
         succeeds("makemigrations shop")
-        said = succeeds("migrate")
-        assert said.count("was a ref field") == 1, said
-        assert said.index("shop.article.views was a ref field") < said.index("Applying")
+        said = manage("migrate")
+        assert said.count("was a ref field") == 1 and "Applying" not in said, said
+        assert "FAILED shop.article.views was a ref field" in said and 'RemoveRefField("post", "views")' in said, said
     """
     with socket.create_server(("127.0.0.1", 0)) as silent:
         backend = {"BACKEND": "redis", "OPTIONS": {"URL": f"redis://127.0.0.1:{silent.getsockname()[1]}"}}
@@ -226,6 +226,9 @@ def test_obvious_way_out_warns_without_asking_the_backend(site):
         silent.setblocking(False)
         with pytest.raises(BlockingIOError):
             silent.accept()
+    (made,) = (site.folder / "shop" / "migrations").glob("0003*.py")
+    site.migration("shop.0004", f"shop.{made.stem}", 'RemoveRefField("post", "views")')
+    run(site, 'succeeds("migrate"); assert Post.objects.get().views == 0')
 
 
 def test_dropping_the_tables_warns_and_asks_in_a_terminal(on_postgres):

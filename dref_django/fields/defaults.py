@@ -1,0 +1,100 @@
+"""Describes a ref field's default, so that two processes can tell whether they have the same one.
+
+It needs no backend or codec. Equal values get the same description, such as 0 and `Decimal("0.0")`, a string and its
+member of `TextChoices`, or a set in any order.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import inspect
+from collections.abc import Hashable, Mapping, Set
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from django.utils import translation
+from django.utils.functional import Promise
+
+from dref_django.core.caught_errors import noting_breaks, raise_if_fatal
+from dref_django.refs.base import UNSET
+
+
+class Description(NamedTuple):
+    checksum: str
+    code: str
+    """The default as Python code in ASCII, for messages. It is "" if the value has no such form."""
+    is_computed: bool = False
+    """Whether it is a function or class that may give another value at another time."""
+
+
+_COMPUTED: Final = Description("computed", "", is_computed=True)
+
+
+def describe(default: Any) -> Description:
+    """Describes a constant default, or the result of a callable one.
+
+    A function counts as computed, unless it only makes equal lists, dicts or other mutable values.
+    """
+    if default is UNSET:
+        default = None
+    try:
+        with noting_breaks():
+            value = default() if callable(default) else default
+            text = _text(value)
+            if callable(default):
+                is_factory = inspect.isclass(default) or not isinstance(value, Hashable)
+                if not is_factory or text != _text(default()):
+                    return _COMPUTED
+            return Description(hashlib.sha256(text.encode()).hexdigest()[:12], _code(value))
+    except Exception as error:  # a function may query a table that `migrate` has yet to create
+        raise_if_fatal(error)
+        return _COMPUTED
+
+
+def _text(value: Any) -> str:
+    """Returns the text whose checksum is stored. A change here would make `migrate` report unchanged defaults."""
+    if isinstance(value, Enum):
+        return _text(value.value)
+    if isinstance(value, int | float | Decimal):
+        number = Decimal(str(value)) if isinstance(value, float) else Decimal(value)
+        return "{}/{}".format(*number.as_integer_ratio()) if number.is_finite() else str(number)
+    if isinstance(value, Promise):
+        return _text(_untranslated(value))
+    if isinstance(value, str | date | time | timedelta | UUID):
+        return ascii(str(value))
+    if value is None or isinstance(value, bytes):
+        return ascii(value)
+    if isinstance(value, list | tuple):
+        return f"[{','.join(map(_text, value))}]"
+    if isinstance(value, Set):
+        return f"({','.join(sorted(map(_text, value)))})"
+    items = value if isinstance(value, Mapping) else _attributes(value)
+    return f"{{{','.join(sorted(f'{_text(key)}:{_text(item)}' for key, item in items.items()))}}}"
+
+
+def _untranslated(text: Promise) -> str:
+    with translation.override(None):
+        return str(text)
+
+
+def _attributes(record: Any) -> dict[str, Any]:
+    """Returns the public data of an object, such as a dataclass or a pydantic model."""
+    if dataclasses.is_dataclass(record):
+        names = [field.name for field in dataclasses.fields(record)]
+    else:
+        names = [*getattr(record, "__dict__", ()), *getattr(record, "__slots__", ())]
+    return {name: getattr(record, name, None) for name in names if not name.startswith("_")}
+
+
+def _code(value: Any) -> str:
+    if isinstance(value, Promise):
+        return f"_({_untranslated(value)!a})"
+    if isinstance(value, Enum) and str(value.name).isidentifier():
+        code = f"{type(value).__qualname__}.{value.name}"
+        return code if code.isascii() else ""
+    code = ascii(value)
+    return "" if code.startswith("<") else code

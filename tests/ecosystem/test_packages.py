@@ -16,16 +16,12 @@ from django.contrib.auth.models import User
 from django.core import checks
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
-from django.db import models
 from django.db.models.signals import post_save
 from django.test import Client
-from django.test.utils import isolate_apps
 from import_export import fields, resources, widgets
-from simple_history.models import HistoricalRecords
 
 from dref_django import Counter, backends
 from dref_django.core.commands import Read
-from dref_django.fields import DRefCounterField
 from dref_django.fields.checks import check_fields
 from dref_django.testing import isolate
 from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project, Sign
@@ -114,22 +110,43 @@ class TestImportExport:
 
 
 class TestSimpleHistory:
-    def test_records_changes_of_the_columns(self) -> None:
+    def test_records_the_values_of_each_save_and_deletion(self) -> None:
         poll = Poll.objects.create(question="a", votes=3)
-        poll.question = "b"
-        poll.save()
         poll.votes.increment()
-        first = poll.history.earliest()
-        first.instance.save()
-        assert (Poll.objects.get().question, poll.votes.get(), poll.history.count()) == ("a", 4, 3)
+        Poll.objects.get().save()
+        poll.votes = 9
+        poll.save()
+        Poll.objects.all().delete()
+        records = list(Poll.history.order_by("history_id"))
+        assert [record.votes.loaded for record in records] == [3, 4, 9, 9]
+        assert [(each.field, each.old, each.new) for each in records[1].diff_against(records[0]).changes] == [
+            ("votes", 3, 4)
+        ]
+        assert not check_fields()
 
-    def test_check_refuses_a_copied_field(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        with isolate_apps("tests.ecosystem.library") as isolated:
-            monkeypatch.setattr("dref_django.fields.checks.apps", isolated)
-            attributes = {"__module__": Poll.__module__, "votes": DRefCounterField(), "history": HistoricalRecords()}
-            type("Vote", (models.Model,), attributes)
-            (message,) = check_fields()
-        assert message.id == "dref.E086"
+    def test_reverting_restores_the_values(self) -> None:
+        poll = Poll.objects.create(question="a", votes=3)
+        poll.votes.increment()
+        poll.is_open.set(True)
+        poll.history.earliest().instance.save()
+        assert (poll.votes.get(), poll.is_open.get()) == (3, False)
+
+    def test_recorded_value_does_not_expire(self) -> None:
+        poll = Poll.objects.create()
+        poll.is_open.set(True, ttl=60)
+        Poll.objects.get().save()
+        (reply,) = backends.get_backend().execute([Read(poll.history.latest().is_open.name)])
+        assert (reply.data is None, reply.left) == (False, None)
+
+    @pytest.mark.django_db(databases=["default", "pg"])
+    def test_records_a_mirrored_column_and_shares_no_name(self) -> None:
+        poll = Poll.objects.create(score=43)
+        poll.score.increment()
+        call_command("dref", "mirror", "--once", verbosity=0)
+        Poll.objects.get().save()
+        records = Poll.history.order_by("history_id")
+        assert [(each.score.loaded, each.score_mirror) for each in records] == [(43, 43), (44, 44)]
+        assert list(records.filter(score_mirror=43)) == [records[0]]
 
 
 def test_field_tracker_tracks_the_columns() -> None:

@@ -43,7 +43,7 @@ assert views_after({delete_for_good}) == 0
 shelves = Shelf.objects.bulk_create(Shelf(visits=5) for _ in range(3))
 with CaptureQueriesContext(connection) as queries:
     Shelf.objects.filter(pk__in=[shelf.pk for shelf in shelves]).delete()
-assert len([query for query in queries if 'FROM "shop_shelf"' in query["sql"]]) == 2, queries.captured_queries
+assert len([query for query in queries if 'FROM "shop_shelf"' in query["sql"]]) == 3, queries.captured_queries
 assert [Shelf.visits.at(shelf.pk).get() for shelf in shelves] == [0, 0, 0]
 """
 

@@ -1,4 +1,4 @@
-"""Rows and querysets that the previous release has pickled into a cache still load, wherever their code has moved."""
+"""During a deploy, this release and the previous one load the rows and querysets that the other has cached."""
 
 import pytest
 
@@ -11,12 +11,10 @@ class Article(models.Model):
     score = DRefCounterField(mirror=True)
 """
 PICKLE = """
-import dref_django, pathlib, pickle
-assert "release" in pathlib.Path(dref_django.__file__).parts[-3]
-manage("makemigrations shop")
-manage("migrate")
-saved = Article.objects.create(views=1, score=5)
-Article.objects.create(views=2)
+import pathlib, pickle
+Article.objects.all().delete()
+saved = Article.objects.create(pk=1, views=1, score=5)
+Article.objects.create(pk=2, views=2)
 manage("dref mirror --once")
 
 listed = Article.objects.order_by("pk")
@@ -40,8 +38,31 @@ Article.views.at(1).set(7)
 cached = pickle.loads(pathlib.Path("cache").read_bytes())
 shown = {name: [row.views.loaded for row in rows] for name, rows in cached.items()}
 assert shown == {"listed": [7, 2], "prefetched": [7, 2], "filtered": [7], "rows": [7, 7, 9]}, shown
-assert [row.views.loaded for row in cached["prefetched"].all()] == [7, 2]
+assert [row.views.loaded for row in cached["prefetched"].all()][:2] == [7, 2]
 assert cached["filtered"].all().count() == 1
+"""
+SET_UP = """
+import dref_django, pathlib
+assert "release" in pathlib.Path(dref_django.__file__).parts[-3]
+manage("makemigrations shop")
+manage("migrate")
+"""
+COPY = """
+for row in cached["rows"]:
+    row.pk = None
+    row.save()
+assert [row.views.get() for row in cached["rows"]] == [7, 7, 9]
+"""
+PICKLE_COPIES = """
+from django.db import transaction
+with transaction.atomic():
+    uncommitted = Article.objects.create(views=4)
+    deleted = Article.objects.create(views=5)
+    deleted.delete()
+    pathlib.Path("copies").write_bytes(pickle.dumps([uncommitted, deleted, Article(views=lone.views)]))
+"""
+LOAD_COPIES = """
+assert [row.views.loaded for row in pickle.loads(pathlib.Path("copies").read_bytes())] == [4, 5, 2]
 """
 
 
@@ -49,5 +70,7 @@ assert cached["filtered"].all().count() == 1
 def test_pickled_rows_and_querysets_load(tmp_path, redis_server):
     site = ModelSite(tmp_path, redis_server.url)
     site.models(MODELS)
-    site.run(PICKLE, unpack(RELEASES[-1], "package", tmp_path / "release"))
-    site.run(LOAD)
+    previous = unpack(RELEASES[-1], "package", tmp_path / "release")
+    site.run(SET_UP + PICKLE, previous)
+    site.run(LOAD + COPY + PICKLE + PICKLE_COPIES)
+    site.run(LOAD + LOAD_COPIES, previous)

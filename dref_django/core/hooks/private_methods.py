@@ -32,6 +32,7 @@ METHODS: Final = {
     "django.db.models.deletion.Collector": ["can_fast_delete"],
     "django.db.models.sql.Query": ["count_active_tables", "get_compiler"],
     "django.db.models.sql.compiler.SQLCompiler": ["as_sql", "results_iter"],
+    "django.db.models.sql.where.WhereNode": ["contains_over_clause"],
     "django.template.base.Variable": ["_resolve_lookup"],
 }
 """The undocumented methods that we need, by class. docs/internals/architecture.md says what each is used for."""

@@ -4,8 +4,9 @@ import pytest
 from django.db import connection
 from django.db.models import Exists, F, OuterRef, Window
 from django.db.models.functions import RowNumber
+from django.test.utils import isolate_apps
 
-from dref_django import fence
+from dref_django import FencedModel, fence
 from tests.app.models import Order
 
 pytestmark = pytest.mark.django_db(databases=["default", "pg"])
@@ -63,14 +64,20 @@ class TestFilters:
 
 @pytest.mark.only_mysql
 @pytest.mark.django_db(transaction=True)
-def test_table_without_transactions_is_an_error_until_the_hint_is_followed():
-    assert Order.check(databases=["default"]) == []
-    alter = f"ALTER TABLE {Order._meta.db_table} ENGINE=%s"
+@isolate_apps("tests.app")
+@pytest.mark.parametrize("engine", ["MyISAM", "MEMORY"])
+def test_table_without_transactions_is_an_error_until_the_hint_is_followed(engine):
+    class Ledger(FencedModel):
+        class Meta:
+            app_label = "app"
+
+    assert Ledger.check(databases=["default"]) == []  # before `migrate`
     with connection.cursor() as cursor:
-        cursor.execute(alter % "MyISAM")
+        cursor.execute(f"CREATE TABLE app_ledger (id bigint PRIMARY KEY, fence_token bigint) ENGINE={engine}")
         try:
-            (error,) = Order.check(databases=["default"])
+            (error,) = Ledger.check(databases=["default"])
+            assert error.id == "dref.E051"
+            cursor.execute(error.hint.split("`")[1])
+            assert Ledger.check(databases=["default"]) == []
         finally:
-            cursor.execute(alter % "InnoDB")
-    assert error.id == "dref.E051"
-    assert alter % "InnoDB" in error.hint
+            cursor.execute("DROP TABLE app_ledger")

@@ -15,14 +15,17 @@ from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, MOVE, all_rows
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity import store_id
-from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
+from dref_django.core.commands import ABSENT, Add, Delete, Read, Reply, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
 
 from .entries import RECEIPT_SUFFIX, TransferRefused, apply, batches, is_of_move
 
 
 class Copied(NamedTuple):
-    """The state of a source ref when it was last copied. `number` is its value, if that was an integer."""
+    """The state of a source ref when it was last copied. `number` is its value, if that was an integer.
+
+    For an internal entry that is in another slot than its receipt, `number` is its version in the target instead.
+    """
 
     version: int
     number: int | None
@@ -89,7 +92,10 @@ class Receipts:
         maps ref names to their new receipts, which it also writes; None deletes a receipt."""
         receipts = [self._change(name, copied) for name, copied in after.items()]
         if changes and self._target.slot(changes[0].name) != self._target.slot(receipts[0].name):
-            apply(self._target, changes)  # internal records are never added to, so they may be copied twice
+            # Internal records are never added to, so they may be copied twice. Their shard has its own clock.
+            written = self._write_apart(changes)
+            after = {name: copied and copied._replace(number=written.get(name)) for name, copied in after.items()}
+            receipts = [self._change(name, copied) for name, copied in after.items()]
             changes = []
         replies = self._target.execute([*changes, *receipts])
         statuses = [reply.status for reply in replies]
@@ -103,14 +109,48 @@ class Receipts:
                     self.copied[name], self._versions[name] = copied, reply.version
         return statuses
 
-    def _change(self, name: str, copied: Copied | None) -> Write | Delete:
-        """Returns the compare-and-set that stores `copied` as the receipt of the ref `name`, or deletes it for None.
+    def _write_apart(self, changes: list[Add | Write | Delete]) -> dict[str, int]:
+        """Writes changes without their receipts, and returns their versions in the target."""
+        replies = self._target.execute([*changes])
+        if any(reply.status is not Status.APPLIED for reply in replies):  # a write or deletion fails only by conflict
+            raise Outdated
+        return {change.name: reply.version for change, reply in zip(changes, replies, strict=True)}
+
+    def has_own_change(self, name: str, found: Reply) -> bool:
+        """Whether something else has changed the target's entry `name` since it was last copied. `found` is its state.
+
+        Versions are the server's time, and a receipt is written right after its entry. So a higher version is later.
+        """
+        copied = self.copied.get(name)
+        if found.data is None:
+            return copied is not None and not copied.has_expired(self._source.clock.monotonic())
+        if copied is None:
+            return True
+        written_apart = (copied.number or 0) if self._is_apart(name) else 0
+        return found.version > max(self._versions[name], written_apart)
+
+    def verify(self, names: list[str]) -> None:
+        """Raises `Outdated` if another `dref copy` has changed the receipt of one of these refs."""
+        replies = self._target.execute([Read(self._name_of(name)) for name in names])
+        for name, reply in zip(names, replies, strict=True):
+            if reply.expected_version != self._versions.get(name, ABSENT):
+                raise Outdated
+
+    def _is_apart(self, name: str) -> bool:
+        return self._target.slot(name) != self._target.slot(self._name_of(name))
+
+    def _name_of(self, name: str) -> str:
+        """Returns the name of a ref's receipt.
 
         On Redis Cluster a receipt is in its ref's slot, but never in the reserved group of an internal entry, because
         such groups are scanned.
         """
-        is_apart = self._target.slot(name) is None or (name.startswith(RESERVED) and is_reserved(name))
-        receipt = grouped(name, MARKERS if is_apart else None) + RECEIPT_SUFFIX
+        is_grouped = self._target.slot(name) is None or (name.startswith(RESERVED) and is_reserved(name))
+        return grouped(name, MARKERS if is_grouped else None) + RECEIPT_SUFFIX
+
+    def _change(self, name: str, copied: Copied | None) -> Write | Delete:
+        """Returns the compare-and-set that stores `copied` as the receipt of the ref `name`, or deletes it for None."""
+        receipt = self._name_of(name)
         expect = self._versions.get(name, ABSENT)
         if copied is None:
             return Delete(receipt, expect, new_idempotency_key())

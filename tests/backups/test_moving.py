@@ -59,7 +59,8 @@ def test_new_counters_add_up_and_other_values_do_not(kind, new_store):
     new.execute([Write("kind", b"text")])
     old.execute([Write("kind", 7)])
     copier.refresh()
-    assert stored(new) == {"today": 101, stock.name: 151, limit.name: 1, "kind": 7}
+    assert stored(new) == {"today": 101, stock.name: 151, limit.name: 100, "kind": b"text"}
+    assert copier.conflicts == {limit.name, "kind"}
     assert store_id.lineage(new)[1:] == store_id.lineage(old)
 
 
@@ -190,6 +191,20 @@ def test_copy_outlasts_an_outage_and_ends_with_a_last_pass(number, configure, mo
     assert (outcome.code, stored(new)) == (0, {"visits": 3})
     assert "holds no refs" in outcome.err
     assert "continues after this error" in outcome.err
+
+
+def test_command_copies_the_rest_and_names_what_has_changed_on_both_sides(configure):
+    old, new = configure()
+    old.execute([Write("order", b"new")])
+    Copier(old, new).refresh()
+    old.execute([Write("order", b"pending"), Write("zone", b"west")])
+    new.execute([Write("order", b"paid")])
+    outcome = copy("--once")
+    assert outcome.code == 1
+    assert "'order' has changed in both backends" in outcome.err
+    assert stored(new) == {"order": b"paid", "zone": b"west"}
+    new.execute([Write("order", b"pending")])
+    assert copy("--once").code == 0
 
 
 def test_kind_of_the_default_back_end_means_its_options(configure):

@@ -4,6 +4,7 @@ import pytest
 from django.db import connections
 
 from tests.backends.identity.preloading import count_sessions_of_two_workers
+from tests.core.preloaded_scheduler import check_that_workers_share_no_connection
 from tests.support.patience import PATIENCE
 from tests.support.processes import run_python
 
@@ -76,3 +77,7 @@ def test_subclass_provides_the_login(engine, source, together, database, tmp_pat
 def test_workers_inherit_no_pooled_connection_from_the_check_of_the_store(backend, database, redis_server, tmp_path):
     options = {"redis": {"URL": redis_server.url}, "postgres": {}}[backend]
     assert count_sessions_of_two_workers(tmp_path, database | CONNECTION_POOL, backend, options) == 2
+
+
+def test_workers_inherit_no_pooled_connection_from_a_schedule(database, tmp_path):
+    check_that_workers_share_no_connection(tmp_path, database | CONNECTION_POOL)

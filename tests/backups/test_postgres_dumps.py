@@ -8,10 +8,12 @@ import psycopg
 import pytest
 from django.db import connections
 
-from dref_django import Counter, lock
+from dref_django import Counter
 from dref_django.backends.identity import store_id
 from dref_django.backends.postgres.connections import Unusable
+from dref_django.core.commands import ABSENT, Acquire, Append, Take, Window, Write
 from tests.backends.identity.site import GuardedSite
+from tests.fields.site import ModelSite
 from tests.releases.stores import conninfo
 from tests.settings import postgres_alias
 from tests.support.patience import PATIENCE
@@ -77,44 +79,22 @@ def test_worker_writes_no_id_into_a_table_that_is_being_restored(start, database
     assert Counter("stock").increment() == 41
 
 
-def take_lock():
-    with lock("report", timeout=PATIENCE) as held:
-        return held.token
-
-
-@pytest.mark.parametrize("remedy", ["statements", pytest.param("restore again", marks=pytest.mark.trial)])
-def test_missing_primary_keys_can_be_repaired(remedy, start, database, file):
-    backend = start()
-    Counter("stock").increment(40)
-    Counter("other").increment(7)
-    token = take_lock()
-    backend.close()
-    dump_and_begin_restore(database, file)
-    with psycopg.connect(database) as worker:
-        worker.execute("INSERT INTO dref_entry (space, name, num, version) VALUES ('shop', 'stock', 1, %s)", [token])
-    # A lease's stored name is internal, so its duplicate is made from the dump.
-    run("pg_restore", "--dbname", database, "--data-only", "--table=dref_lease", file)
-    later_token = token + 10**12
-    with psycopg.connect(database) as worker:
-        worker.execute("UPDATE dref_lease SET token = %s", [later_token])
-    assert finish_restore(database, file).count("could not create unique index") == 2
-    backend = start()
-    with pytest.raises(Unusable, match=on_page(r"the error (42\w+)")):
-        Counter("stock").increment()
-    backend.close()
-
-    if remedy == "statements":
-        for table in ("dref_entry", "dref_lease"):
-            run("psql", database, "-c", on_page(rf"DELETE FROM {table} [^;]+;[^;]+;"))  # noqa: S608
-        token = later_token
-    else:
-        run("pg_restore", "--dbname", database, "--clean", "--if-exists", file)
-    run("psql", database, "-c", on_page(r"`(UPDATE dref_meta .+?)`"))
-
-    start()
-    assert Counter("stock").increment() == 41
-    assert Counter("other").get() == 7
-    assert take_lock() > token
+@pytest.mark.parametrize(
+    "commands",
+    [
+        pytest.param([Write("stock", 1, ABSENT)], id="compare-and-set"),
+        pytest.param([Write("stock", 1), Write("other", 1)], id="batch"),
+        pytest.param([Write("page", bytes(8)), Append("log", b"x", 100)], id="batch with an append"),
+        pytest.param([Take("key", 1, (Window(10**9, 9),))], id="limit"),
+        pytest.param([Acquire("lock:report", "node/1", 10**9, wait=10**9)], id="lease"),
+    ],
+)
+def test_worker_inserts_nothing_into_a_table_without_its_key(commands, start, database):
+    with psycopg.connect(database, autocommit=True) as restore:
+        restore.execute("ALTER TABLE dref_entry DROP CONSTRAINT dref_entry_pkey")
+        restore.execute("ALTER TABLE dref_lease DROP CONSTRAINT dref_lease_pkey")
+    with pytest.raises(Unusable, match="lacks its primary key"):
+        start().execute(commands, now=10**15)  # a given time rules out the plain statements, so the functions run
 
 
 @pytest.mark.trial

@@ -1,12 +1,13 @@
 """Whatever a database has of our tables, what is missing is noticed, and `migrate` makes it."""
 
+import re
 from contextlib import ExitStack
 from io import StringIO
 
 import psycopg
 import pytest
 from django.core.management import call_command
-from django.db import connections
+from django.db import ProgrammingError, connections
 from django.db.migrations.executor import MigrationExecutor
 
 from dref_django import Counter, DRefError, lock
@@ -173,6 +174,25 @@ def test_migration_waits_for_no_running_writer(make_database):
         writer.execute("UPDATE dref_entry SET base = base; UPDATE dref_lease SET since = since")
         database.migrate()
     assert database.sql("SELECT dref_epoch()") == epoch
+
+
+def test_migration_adds_the_keys_that_a_restore_has_left_out(make_database):
+    new, database = make_database(), make_database(RELEASES[-1])
+    new.migrate()
+    database.sql("""
+        ALTER TABLE dref_entry DROP CONSTRAINT dref_entry_pkey;
+        ALTER TABLE dref_lease DROP CONSTRAINT dref_lease_pkey;
+        INSERT INTO dref_lease (space, name, token) VALUES ('dref', 'twice', 9), ('dref', 'twice', 5);
+        INSERT INTO dref_entry (space, name, num, version)
+            SELECT space, name, 1, version + 1 FROM dref_entry WHERE name = 'visits';
+    """)
+    with pytest.raises(ProgrammingError, match="duplicate values") as refusal:
+        database.migrate()
+    database.sql(re.search(r"DELETE FROM dref_entry .+?;", str(refusal.value))[0])
+    database.migrate()
+    assert database.sql(FORM) == new.sql(FORM)
+    assert database.sql("SELECT token FROM dref_lease WHERE name = 'twice'") == [(9,)]
+    assert count_under_a_lock(database) == 42
 
 
 def test_new_first_schema_of_the_search_path_hides_no_value(make_database):

@@ -78,16 +78,16 @@ class TestOutage:
     def test_task_that_the_queue_may_have_is_sent_again_only_with_retry(self, cause, retry, is_tried_again):
         error = RuntimeError("the queue's own error")
         error.__context__ = cause
-        assert tasks.may_try_again(Task(error), error, may_double=retry) is is_tried_again
+        assert tasks.Attempt(Task(error)).may_be_retried(error, may_double=retry) is is_tried_again
 
     def test_error_of_celery_is_tried_again_unless_the_task_may_have_run(self, mail):
         error = RuntimeError("the queue's own error")
         error.__cause__ = TimeoutError()
-        assert not tasks.may_try_again(mail, error, may_double=False)
+        assert not tasks.Attempt(mail).may_be_retried(error, may_double=False)
         error.__cause__.__context__ = ConnectionRefusedError()
-        assert tasks.may_try_again(mail, error, may_double=False)
+        assert tasks.Attempt(mail).may_be_retried(error, may_double=False)
         mail.app.conf.task_always_eager = True
-        assert not tasks.may_try_again(mail, error, may_double=True)
+        assert not tasks.Attempt(mail).may_be_retried(error, may_double=True)
 
     def test_mistake_fails_at_once(self):
         task = schedule(every=YEAR, retry=True, name="mail")(Task(TypeError("an argument is missing")))

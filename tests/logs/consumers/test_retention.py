@@ -4,7 +4,6 @@ import pytest
 
 from dref_django import Log
 from dref_django.logs.bounds import DEFAULT, Bounds
-from dref_django.logs.consumers.runner import ConsumerRunner, StepOutcome
 from tests.logs.conftest import filled
 from tests.logs.consumers.conftest import billing, host, until
 from tests.management.conftest import dref
@@ -34,8 +33,9 @@ def test_consumers_limits_replace_the_default(every_backend, earlier):
 @pytest.mark.usefixtures("dref_isolated")
 class TestInMemory:
     @pytest.mark.trial
-    def test_backlog_beyond_the_default_is_kept(self):
-        orders = Log("orders", keep=1_000_000)
+    @pytest.mark.parametrize("limits", [{"keep": 1_000_000}, {"max_bytes": 50_000_000}])
+    def test_backlog_beyond_the_default_is_kept(self, limits):
+        orders = Log("orders", **limits)
         billing(orders)
         drain()
         filled(Log("orders"), range(12_000))
@@ -62,36 +62,13 @@ class TestInMemory:
         drain()
         assert stored_bounds() == DEFAULT
 
-    def test_limit_in_bytes_is_reported_instead_of_stored(self, caplog):
-        Log("orders").append(1)
+    @pytest.mark.parametrize("earlier", [[], [0]], ids=["before its log", "after its log"])
+    def test_limit_in_bytes_is_stored(self, earlier):
+        filled(Log("orders"), earlier)
         billing(Log("orders", max_bytes=50_000_000))
         drain()
-        assert stored_bounds() == DEFAULT
-        assert "although its consumer declares max_bytes=50000000" in caplog.text
-
-    @pytest.mark.parametrize("earlier", [[], [0]], ids=["before its log", "after its log"])
-    def test_limit_in_bytes_is_reported_once_at_a_gap(self, caplog, monkeypatch, earlier):
-        outcomes = []
-        step = ConsumerRunner.step
-
-        def recorded_step(runner, token):
-            result = step(runner, token)
-            outcomes.append(result.outcome)
-            return result
-
-        monkeypatch.setattr(ConsumerRunner, "step", recorded_step)
-        writer = filled(Log("orders"), earlier)
-        bill = billing(Log("orders", max_bytes=50_000_000))
-        with host():
-            until(lambda: StepOutcome.IDLE in outcomes)
-            writer.append(1)
-            until(lambda: 1 in bill.handled)
-            caplog.clear()
-            writer.delete()
-            writer.append(2)
-            outcomes.clear()
-            until(lambda: outcomes.count(StepOutcome.STOPPED) >= 4)
-        assert caplog.text.count("keeps 10000 events") == 1
+        Log("orders").append(1)
+        assert stored_bounds() == Bounds(max_bytes=50_000_000)
 
     def test_running_consumer_stores_its_limits_again_after_the_log_was_deleted(self):
         bill = billing(Log("orders", keep=1_000_000))

@@ -11,19 +11,16 @@ import sys
 from collections.abc import Iterator
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from importlib.util import find_spec
-from pathlib import Path
 from typing import Final
 
-from django.apps import apps
-from django.utils.module_loading import module_has_submodule
+from dref_django.core.app_modules import app_modules, modules_matching
 
 _DECLARES: Final = re.compile(rb"from dref_django[\w.]* import (\([^)]*|.*)\bLog\b|\bdref_django\.Log\b|\.consumer\(")
 
 
 def import_declaring() -> None:
     for spec in not_imported():
-        if any(_DECLARES.search(path.read_bytes()) for path in _files(spec)):
+        if any(modules_matching(spec, _DECLARES)):
             import_module(spec.name)
 
 
@@ -32,14 +29,4 @@ def not_imported() -> Iterator[ModuleSpec]:
 
     A folder without `__init__.py` does not count, because it usually holds log files.
     """
-    for app in apps.get_app_configs():
-        name = f"{app.name}.logs"
-        if name not in sys.modules and module_has_submodule(app.module, "logs"):
-            spec = find_spec(name)
-            if spec is not None and spec.origin is not None:
-                yield spec
-
-
-def _files(spec: ModuleSpec) -> Iterator[Path]:
-    within = (path for folder in spec.submodule_search_locations or () for path in Path(folder).rglob("*.py"))
-    return (path for path in (Path(spec.origin or ""), *within) if path.is_file())
+    return (spec for spec in app_modules("logs") if spec.name not in sys.modules and spec.origin is not None)

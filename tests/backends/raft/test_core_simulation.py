@@ -7,9 +7,9 @@ from dref_django.backends.raft.cluster.membership import Situation
 from tests.support.costly_repeats import simulates_in_full
 from tests.support.effort import repeats
 
-from .simulation import deploys, newcomers
+from .simulation import newcomers
 from .simulation.checkers import Violation
-from .simulation.deploys import ENDS, Commands, Scripts, sweep_deploys
+from .simulation.deploys import ENDS, Commands, sweep_deploys
 from .simulation.mutations import MUTATIONS, first_caught, focused
 from .simulation.newcomers import Newcomers
 from .simulation.sweep import missed, report, sweep
@@ -54,16 +54,9 @@ def test_deploys_end_a_cluster_whose_dead_voters_keep_their_votes(monkeypatch: p
         sweep_deploys(range(5))
 
 
-@pytest.mark.parametrize("kind", [Commands, Scripts])
-def test_one_off_programs_never_take_the_majority_with_them(kind: type[Commands]) -> None:
-    met = sweep_deploys(range(repeats(60)), kind)
+def test_one_off_programs_never_take_the_majority_with_them() -> None:
+    met = sweep_deploys(range(repeats(60)), Commands)
     assert all(met[end] for end in ENDS), met
-
-
-def test_scripts_end_a_cluster_if_they_count_as_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(deploys, "is_extra", lambda **_: False)
-    with pytest.raises(Violation, match="progress"):
-        sweep_deploys(range(5), Scripts)
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ import pytest
 
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.backends.raft.client import attachment, joining
+from dref_django.backends.raft.client import attachment
 from dref_django.backends.raft.cluster import discovery, network, survey
-from dref_django.backends.raft.cluster.diagnosis import leader_status, verify
+from dref_django.backends.raft.cluster.diagnosis import FEW_VOTERS, leader_status, verify
 from dref_django.backends.raft.cluster.recovery import recover
 from dref_django.backends.raft.node import roster
 from dref_django.backends.raft.transport import dial
@@ -203,8 +203,8 @@ sys.stdin.read()
 """
 
 
-class TestUnknownPrograms:
-    """A script, or a worker of a task queue: only the settings tell which."""
+class TestUnlistedHosts:
+    """A script, a task queue's worker or a server: only the settings tell whether its host lasts."""
 
     @pytest.mark.trial
     @pytest.mark.parametrize("end", [Python.communicate, Python.kill], ids=["exit", "killed"])
@@ -226,7 +226,7 @@ class TestUnknownPrograms:
                 script.wait(PATIENCE)
         assert count(site) == 2
 
-    @pytest.mark.parametrize("sign", ["listed", "role", "known worker"])
+    @pytest.mark.parametrize("sign", ["listed", "role"])
     def test_two_hosts_make_three_voters_of_one(self, start, sign):
         port = free_port()
         site = start(port, [port])
@@ -236,42 +236,68 @@ class TestUnknownPrograms:
             start(
                 own,
                 [port, own] if sign == "listed" else [port],
-                program=["manage.py", "rqworker"] if sign == "known worker" else SCRIPT,
+                program=SCRIPT,
                 ROLE="voter" if sign == "role" else "auto",
             )
         assert voters(site, members=3) == 3
 
-    def test_process_gets_a_vote_when_it_begins_to_serve(self, start, monkeypatch, caplog):
+    @pytest.mark.parametrize("program", [SERVER, ["manage.py", "rqworker"]], ids=["server", "worker"])
+    def test_get_no_vote_and_are_reported(self, start, monkeypatch, caplog, program):
         monkeypatch.setattr(network, "LONG_RUN", 0)
         port = free_port()
+        site = start(port, [port])
+        count(site)
+        workers = [start(free_port(), [port], program=program) for _ in range(2)]
+        assert voters(site, members=3) == 1
+        assert "set ROLE to 'voter'" in caplog.text
+        (warning,) = [each for each in site.check() if each.id == FEW_VOTERS]
+        assert "only 1 of 5 voters" in warning.msg
+        assert all(f"127.0.0.1:{each.options.port}" in warning.msg for each in workers)
+
+    def test_host_gets_a_vote_when_dns_lists_it_and_keeps_it(self, start, monkeypatch):
+        port, late_port = free_port(), free_port()
+        listed = {f"127.0.0.1:{port}"}
+
+        async def look_up_places(options):
+            looked_up.append(options.port)
+            return frozenset(listed), {}
+
+        looked_up = []
+        monkeypatch.setattr(survey, "look_up_places", look_up_places)
         site = start(port, [port], VOTERS=2)
         count(site)
-        late = start(free_port(), [port], program=SCRIPT)
+        start(late_port, [port])
         assert voters(site, members=2) == 1
-        assert "set ROLE to 'voter'" in caplog.text
-        assert "DREF_NODE_ROLE=client" in caplog.text
-        with monkeypatch.context() as patch:
-            patch.setattr(joining.conf, "is_test_run", lambda: False)
-            patch.setattr(joining.backends, "get_backend", lambda alias: late)
-            joining.join("default")
+        listed.add(f"127.0.0.1:{late_port}")
         wait_until(lambda: len(leader_status(site)["voters"]) == 2, "its vote", PATIENCE)
+        listed.clear()
+        looked_up.clear()
+        wait_until(lambda: late_port in looked_up, "a lookup without addresses", PATIENCE)
+        assert [each.id for each in site.check()] == ["dref.W061"]
 
     @pytest.mark.trial
-    def test_workers_that_the_site_needs_keep_their_votes_through_a_restart(self, start):
-        port, first, second = free_port(), free_port(), free_port()
+    def test_voters_keep_their_votes_through_a_restart(self, start):
+        port, *others = (free_port() for _ in range(3))
         site = start(port, [port], BOOTSTRAP_EXPECT=3)
-        workers = [start(each, [port], program=SCRIPT, BOOTSTRAP_EXPECT=3) for each in (first, second)]
+        hosts = [start(each, [port], ROLE="voter", BOOTSTRAP_EXPECT=3) for each in others]
         assert voters(site, members=3) == 3
-        for worker in workers:
-            worker.close()
-        start(first, [port], program=SCRIPT)
+        for host in hosts:
+            host.close()
+        for each in others:
+            start(each, [port])
         assert count(site) == 1
-        assert len(leader_status(site)["voters"]) == 3
+        assert voters(site, members=3) == 3
+        assert leader_status(site)["unlisted"] == []
 
     @pytest.mark.trial
-    def test_worker_that_knows_one_host_of_three_votes(self, start):
+    def test_worker_stands_in_for_a_missing_voter_until_it_returns(self, start):
         ports = [free_port() for _ in range(3)]
-        site, *_ = [start(each, ports, BOOTSTRAP_EXPECT=3) for each in ports]
-        assert voters(site, members=3) == 3
-        start(free_port(), ports[:1], program=SCRIPT)
-        assert voters(site, members=4) == 4
+        site, _, last = [start(each, ports, BOOTSTRAP_EXPECT=3) for each in ports]
+        hosts = set(leader_status(site)["voters"])
+        start(free_port(), ports)
+        assert voters(site, members=4) == 3
+        (worker,) = leader_status(site)["learners"]
+        last.close()
+        wait_until(lambda: worker in leader_status(site)["voters"], "the worker's vote", PATIENCE)
+        start(ports[-1], ports)
+        wait_until(lambda: set(leader_status(site)["voters"]) == hosts, "the hosts to be the voters", PATIENCE)

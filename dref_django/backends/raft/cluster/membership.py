@@ -5,7 +5,8 @@ stays a member, as a learner. So a wrong guess costs little: a node that was onl
 votes again once it has caught up.
 
 A node in a one-off command will not come back. So it only stands in for a missing voter, and when it stops, it leaves
-the others a majority. A script counts as such a command if the site does not need its vote: see `is_extra`.
+the others a majority. A node on a host that the settings do not list counts as such a command, because it may be a task
+queue's worker without a lasting disk.
 
 No change risks an acknowledged write. Each adds or takes away one vote, and is committed by a majority of the new
 voters, who then have all earlier entries too.
@@ -40,23 +41,12 @@ class MembershipRules(NamedTuple):
         return min(FLOOR, self.voters)
 
 
-def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
-    """Whether a process that is not a management command counts as a one-off script, which normally gets no vote.
-
-    A script looks like a task queue's worker, which must keep its vote. So a node counts as a script only if the
-    settings list enough other hosts. `is_host`: this node is listed, or is known to be long-running. `listed`: how many
-    addresses the settings resolve to. `needed`: how many nodes it takes to found the cluster, or how many voters run,
-    if that is more.
-    """
-    return not is_host and listed >= needed
-
-
 class Situation:
     """The leader's current view of the nodes, from which it derives the next membership change.
 
     `reachable`: the connected nodes that know the version of the store's commands that the cluster uses.
     `preferred`: nodes whose ROLE is "voter". `leaving`: nodes that are about to stop.
-    `one_off`: nodes that run in a one-off command. The last three may include the leader.
+    `one_off`: nodes that run in a one-off command, or on an unlisted host. The last three may include the leader.
     """
 
     def __init__(

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
-from dref_django.backends.raft.cluster.membership import MembershipRules, Situation, is_extra
+from dref_django.backends.raft.cluster.membership import MembershipRules, Situation
 from dref_django.backends.raft.core.errors import RaftError
 from dref_django.backends.raft.core.membership import quorum
 from dref_django.backends.raft.core.messages import Demote
@@ -236,25 +236,13 @@ class Commands(Deploy):
         for _ in range(2):
             first = len(self.hosts) + 1
             names = [f"n{first + number}" for number in range(self.random.randint(1, 4))]
-            self._one_off.update(name for name in names if self._says_one_off())
+            self._one_off.update(names)
             yield from self._start(len(names))
             if self.has_faults and self.scenario.nodes > 1:  # a command may stand in for a host that has crashed
                 yield lambda: self.nemesis.is_stopped
                 yield from self._wait_until_ready(*self._living())
             self.has_faults = False  # nobody looks at the cluster before a command ends
             yield from self._stop(*names)
-
-    def _says_one_off(self) -> bool:
-        return True
-
-
-class Scripts(Commands):
-    """Plain scripts in place of the commands. The settings list the site's hosts, and ask for any number of them."""
-
-    def _says_one_off(self) -> bool:
-        hosts = self.scenario.nodes
-        running = [len(status.members.voters.intersection(self._living())) for _, status in self._leaders()[:1]]
-        return is_extra(is_host=False, listed=hosts, needed=max([self.random.randint(1, hosts), *running]))
 
 
 def sweep_deploys(seeds: Iterable[int], kind: type[Deploy] = Deploy) -> Counter[str]:

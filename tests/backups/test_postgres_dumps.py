@@ -123,6 +123,35 @@ def test_dump_brings_its_values_into_an_empty_or_truncated_database(tmp_path, fi
             assert load_dump(new, *options) == [42, ""]
 
 
+SHOP = """
+class Product(models.Model):
+    stock = DRefCounterField()
+"""
+
+
+@pytest.mark.trial
+def test_dump_brings_its_values_after_migrate_or_doctor_says_that_they_are_missing(tmp_path, file):
+    with PostgresServer(fsync=False) as server:
+        site = ModelSite(tmp_path, "")
+        site.settings["DREF_BACKENDS"] = {"default": {"BACKEND": "postgres", "TIMEOUT": PATIENCE}}
+        site.models(SHOP)
+
+        def migrate_new_database(name, then):
+            run("psql", server.url, "-c", f"CREATE DATABASE {name}")
+            site.settings["DATABASES"] = {"default": postgres_alias(server.url_of(name))}
+            site.run(f"manage('makemigrations shop'); manage('migrate'); manage('migrate'); {then}")
+            return server.url_of(name)
+
+        live = migrate_new_database("live", "Product.objects.create(stock=40)")
+        run("pg_dump", "--no-sync", "--file", file, "--data-only", live)
+
+        run("psql", migrate_new_database("migrated", ""), "--file", file)
+        site.run("assert Product.objects.get().stock.get() == 40; assert 'dref.W11' not in manage('dref doctor')")
+
+        run("psql", migrate_new_database("used", "assert 'W113' not in manage('dref doctor')"), "--file", file)
+        site.run("said = manage('dref doctor'); assert 'W113: There are rows of shop.Product' in said, said")
+
+
 @pytest.mark.trial
 def test_commands_of_django_skip_the_tables(own_postgres_tables, tmp_path):
     with GuardedSite(tmp_path) as site:

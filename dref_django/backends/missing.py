@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from django.core.exceptions import ImproperlyConfigured
-
 from dref_django.core.commands import Command, Release, Reply
 from dref_django.core.names import GROUP_SEPARATOR
 
 from . import tracked_names
 from .memory import MemoryBackend
-from .settings import is_test_run
+from .settings import BackendNotConfigured, is_test_run
 
 ADVICE: Final = (
     'Add DREF_BACKEND = "postgres" to the settings, or "raft", or a URL such as "redis://127.0.0.1:6379/2". '
@@ -28,7 +26,7 @@ class MissingBackend(MemoryBackend):
     """
 
     @property
-    def is_missing(self) -> bool:  # type: ignore[override]
+    def is_missing(self) -> bool:
         return not is_test_run()  # a project's own test command starts its runner only after the apps have loaded
 
     def send(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
@@ -44,7 +42,7 @@ class MissingBackend(MemoryBackend):
 
     def _refuse(self) -> None:
         if self.is_missing:
-            raise ImproperlyConfigured(f"DREF_BACKEND is not set, so refs and locks cannot be used. {ADVICE}")
+            raise BackendNotConfigured(f"DREF_BACKEND is not set, so refs and locks cannot be used. {ADVICE}")
 
 
 def _needs_backend(command: Command) -> bool:

@@ -34,7 +34,7 @@ def _check_backend(alias: str) -> list[checks.CheckMessage]:
         backend = backends.get_backend(alias)
     except ImproperlyConfigured:
         return []  # dref.E001
-    if backend.is_missing and needs_backend():
+    if backend.is_missing and not conf.is_configured() and needs_backend():
         text = "DREF_BACKEND is not set, so refs and locks cannot be used."
         # docs: `migrate`, `--deploy`: the project declares refs or other shared values, but has no `DREF_BACKEND`
         return [checks.Error(text, hint=ADVICE, id="dref.E005")]

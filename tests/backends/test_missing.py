@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
 from django.template import engines
+from django.urls import reverse
 
 from dref_django import Counter, Flag, Limit, Log, Series, backends, lock, once, watch
 from dref_django.backends import settings as conf
@@ -25,6 +27,10 @@ def enter(block):
         pass
 
 
+def render(text):
+    return engines["django"].from_string(text).render({"payments": Flag("payments", default=True)})
+
+
 def first_change():
     with watch("shop.*", timeout=PATIENCE) as changes:
         return next(iter(changes))
@@ -35,12 +41,13 @@ USES = {
     "peek": lambda: Flag("payments", default=True).peek(),
     "apeek": lambda: asyncio.run(Counter("sold").apeek()),
     "a harmless default": lambda: Flag("banner", unavailable="default").peek(),
-    "template": lambda: engines["django"].from_string("{{ sold }}").render({"sold": Counter("sold")}),
+    "template": lambda: render("{{ payments }}"),
+    "condition": lambda: render("{% if not payments %}closed{% endif %}"),
     "increment": lambda: Counter("sold").increment(),
     "buffered increment": lambda: Counter("views", flush_interval=60).increment(),
     "lock": lambda: enter(lock("billing")),
     "list of locks": lambda: list(locks()),
-    "once": lambda: enter(once("bonus")),
+    "once": once("bonus")(lambda: None),
     "limit": lambda: Limit("logins", "5/m", unavailable="allow").take("ann"),
     "log": lambda: Log("orders").read(),
     "series": lambda: Series("sales").add(1),
@@ -53,6 +60,22 @@ USES = {
 def test_use_raises(use):
     with pytest.raises(ImproperlyConfigured, match=r'DREF_BACKEND is not set.*Add DREF_BACKEND = "postgres"'):
         use()
+
+
+@pytest.mark.usefixtures("_missing")
+def test_no_empty_backup_is_written(tmp_path):
+    with pytest.raises(CommandError, match="DREF_BACKEND is not set"):
+        call_command("dref", "backup", tmp_path / "values.dref", "--allow-empty")
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.django_db
+@pytest.mark.usefixtures("_missing")
+def test_admin_says_what_to_add(admin_client):
+    assert admin_client.get(reverse("admin:index")).status_code == 200
+    page = admin_client.get(reverse("admin:dref_django_ref_changelist"))
+    assert page.status_code == 503
+    assert "DREF_BACKEND is not set" in page.text
 
 
 @pytest.mark.usefixtures("_missing")

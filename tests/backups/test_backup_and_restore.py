@@ -240,15 +240,6 @@ def test_empty_store_is_saved_only_on_request(saved, new_store):
     assert done("restore", saved).startswith("0 restored")
 
 
-def test_forgotten_backend_replaces_no_backup_even_on_request(saved, settings):
-    good = saved.read_bytes()
-    del settings.DREF_BACKEND
-    with installed(MemoryBackend(Params())):
-        failed = dref("backup", saved, "--allow-empty")
-    assert (failed.code, saved.read_bytes()) == (2, good)
-    assert "DREF_BACKEND is not set" in failed.err
-
-
 def test_backup_replaces_no_other_kind_of_file(saved):
     saved.write_text("SQLite format 3")
     for path in (saved, saved.parent, saved.parent / "missing" / "file"):

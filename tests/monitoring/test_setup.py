@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpResponse
 
 import dref_django
-from dref_django import Counter, Limit, backends, limit
+from dref_django import Counter, Limit, backends, client_address, limit
 from dref_django.backends import settings as conf
 from dref_django.monitoring import health
 from tests.backends.redis.conftest import command
@@ -117,8 +117,10 @@ class TestRaft:
         settings.BASE_DIR = tmp_path
         settings.DREF_BACKEND = {"BACKEND": "raft", "OPTIONS": options}
         assert '"DATA_DIR": "/' in stopping_migrate()["dref.E111"].msg
-        with pytest.raises(ImproperlyConfigured, match="needs an absolute DATA_DIR"):
-            Counter("sold").increment()
+        sold = Counter("sold")
+        for use in (sold.increment, sold.peek, partial(str, sold)):
+            with pytest.raises(ImproperlyConfigured, match="needs an absolute DATA_DIR"):
+                use()
         assert health.check().state is health.State.DOWN
         assert list(tmp_path.iterdir()) == []
 
@@ -153,7 +155,8 @@ class TestProxies:
         return declared.append
 
     @pytest.mark.parametrize(
-        ("by", "stops"), [("ip", True), ("user", True), ("user_or_ip", True), ("everybody", False)]
+        ("by", "stops"),
+        [("ip", True), ("user", True), ("user_or_ip", True), (client_address, True), ("everybody", False)],
     )
     def test_are_needed_by_a_view_that_counts_addresses(self, settings, declare, by, stops):
         searches = Limit("searches", "5/m")

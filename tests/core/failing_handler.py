@@ -252,7 +252,7 @@ def full_disk():
 
 def fallbacks():
     assert dref.Limit("logins", "1/m", unavailable="allow").take()
-    assert dref.Counter("visits", 7).peek() == 7
+    assert dref.Counter("visits", 7, unavailable="default").peek() == 7
 
 
 def failing_filter():

@@ -1,4 +1,4 @@
-"""A process starts while its server is away: flags have their defaults, at once, until it is back."""
+"""A process starts while its server is away: flags are unknown, at once, until it is back."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
 
-def test_peek_answers_with_the_default_and_recovers_by_itself(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
+def test_peek_does_not_guess_and_recovers(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     with lab.here(proxied=False) as direct:
         for name in ("beta", "closed"):
             Flag(name, using=direct).set(True)
     lab.proxy.refuse()
     with lab.here(timeout=FOR_EVER) as alias, caplog.at_level(logging.WARNING, "dref_django"):
-        beta, closed = Flag("beta", using=alias), Flag("closed", using=alias)
+        beta, closed = Flag("beta", using=alias, unavailable="default"), Flag("closed", using=alias)
         with time_limit(0.3, alias):
-            assert in_time(beta.peek) is False
-        assert in_time(lambda: [flag.peek() for flag in (beta, closed) * 50]) == [False] * 100
-        assert sum("peek() returns defaults" in record.getMessage() for record in caplog.records) == 1
-        with time_limit(0.3, alias):
-            assert "peek() returns defaults" in health.check(alias).reasons[-1]
-            with pytest.raises(Unavailable):
+            assert isinstance(in_time(closed.peek), Unavailable)
+            assert "are unknown" in health.check(alias).reasons[-1]
+            with pytest.raises(Unavailable, match="did not wait"):
                 DRef("no default", using=alias).peek()
+        assert in_time(lambda: [beta.peek() for _ in range(100)]) == [False] * 100
+        assert sum("are unknown" in record.getMessage() for record in caplog.records) == 1
         lab.proxy.accept()
-        wait_until(lambda: beta.peek() and closed.peek(), "the true values", PATIENCE)
+        wait_until(beta.peek, "the true value", PATIENCE)
+        assert closed.peek()
 
 
 def test_first_peek_works_in_an_event_loop(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:

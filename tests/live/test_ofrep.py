@@ -18,6 +18,8 @@ from dref_django.live.ofrep import MAX_BODY, REFETCH
 from dref_django.rollouts.visitor import COOKIE
 from tests.live.ofrep_site import FLAGS, ask, flags  # noqa: F401
 from tests.rollouts.middleware import MIDDLEWARE
+from tests.support.dead_server import DEAD_PORT
+from tests.support.kinds import installed, make
 
 pytestmark = pytest.mark.django_db
 
@@ -203,3 +205,8 @@ async def test_stream_follows_a_text() -> None:
     await banner.aset("Sale")
     assert await anext(events) == REFETCH.encode()
     await events.aclose()
+
+
+def test_outage_fails_the_request_so_that_clients_keep_their_values(request):
+    with installed(make("redis", request, options={"URL": f"redis://127.0.0.1:{DEAD_PORT}"}, timeout=0.05)):
+        assert [ask(Client(), url, "ann").status_code for url in (FLAGS, f"{FLAGS}/shop-checkout")] == [503, 503]

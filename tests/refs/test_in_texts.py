@@ -35,12 +35,12 @@ def test_no_value_is_an_empty_text(dref_clock, caplog):
         format(DRef("absent"), ".2f")
 
 
-def test_an_outage_gives_the_default_and_is_logged(request, monkeypatch, caplog):
+def test_an_outage_gives_an_empty_string_and_is_logged(request, monkeypatch, caplog):
     with installed(make("memory", request, timeout=0.05)) as backend:
         for method in ("send", "asend"):
             monkeypatch.setattr(backend, method, mock.Mock(side_effect=NotSent))
-        assert str(DRef("shop", "Corner shop")) == "Corner shop"
-    assert "'shop'" in caplog.text
+        assert str(DRef("shop", "Corner shop")) == ""
+    assert "cannot be reached" in caplog.text
 
 
 def test_names_of_locks_do_not_follow_the_value(dref_clock):

@@ -29,7 +29,9 @@ from dref_django.refs.ref import ref_for
 from dref_django.rollouts.openfeature import DRefProvider, context_of
 from dref_django.rollouts.testing import override_flag
 from dref_django.testing import isolate
+from tests.support.dead_server import DEAD_PORT
 from tests.support.examples import run_examples
+from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.servers import RedisServer
 
@@ -236,3 +238,16 @@ def test_examples_of_the_documentation_run() -> None:
     with isolate():
         assert run_examples("docs/guide/rollouts_openfeature.md")
         api.clear_providers()
+
+
+def test_outage_gives_an_error_and_not_the_flags_default(request):
+    payments, banner = Flag("payments", default=True), DRef("banner", "Hi", unavailable="default")
+    with installed(make("redis", request, options={"URL": f"redis://127.0.0.1:{DEAD_PORT}"}, timeout=0.05)):
+        provider = DRefProvider()
+        for details in (
+            provider.resolve_boolean_details(payments.name, False),
+            asyncio.run(provider.resolve_boolean_details_async(payments.name, False)),
+        ):
+            assert (details.value, details.error_code) == (False, ErrorCode.GENERAL)
+        assert provider.resolve_string_details(banner.name, "").value == "Hi"
+        provider.shutdown()

@@ -10,8 +10,9 @@ from django.urls import path
 from django.utils.decorators import method_decorator
 from django.views import View
 from django.views.generic import FormView
-from rest_framework.decorators import api_view
+from rest_framework.decorators import action, api_view
 from rest_framework.views import APIView
+from rest_framework.viewsets import ViewSet
 
 from dref_django import FlagRequiredMixin, flag_required
 from tests.rollouts.flag_views import Tokens
@@ -105,3 +106,23 @@ def test_mistakes_are_refused():
 def test_mixin_after_the_view_class_is_refused_since_it_would_guard_nothing(view):
     with pytest.raises(ImproperlyConfigured, match="before"):
         type("Pay", (view, FlagRequiredMixin), {"required_flag": "checkout"})
+
+
+def test_decorated_action_of_rest_framework_is_told_of_method_decorator(checkout):
+    class Tickets(ViewSet):
+        authentication_classes = permission_classes = ()
+
+        @action(detail=False)
+        @flag_required(checkout)
+        def wrong(self, request):
+            return HttpResponse()
+
+        @action(detail=False)
+        @method_decorator(flag_required(checkout))
+        def right(self, request):
+            return HttpResponse()
+
+    checkout.set(True)
+    with pytest.raises(ImproperlyConfigured, match="method_decorator"):
+        Tickets.as_view({"get": "wrong"})(RequestFactory().get("/"))
+    assert Tickets.as_view({"get": "right"})(RequestFactory().get("/")).status_code == 200

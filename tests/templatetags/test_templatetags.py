@@ -244,27 +244,23 @@ class TestOtherElements:
 
 class TestBackEndDown:
     @pytest.fixture(autouse=True)
-    def _down(self, settings: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-        monkeypatch.setattr(base, "LONGEST_BLOCK", 1.0)
-        settings.DREF_BACKEND = {"BACKEND": "redis", "OPTIONS": {"URL": NOWHERE_REDIS}}
+    def _down(self, settings: Any) -> Iterator[None]:
+        settings.DREF_BACKEND = {"BACKEND": "redis", "TIMEOUT": 0.5, "OPTIONS": {"URL": NOWHERE_REDIS}}
         backends.reset()
         yield
         backends.reset()
 
-    def test_page_shows_defaults_and_does_not_wait_for_each(self) -> None:
+    def test_page_shows_no_defaults_and_does_not_wait_for_each(self) -> None:
         visits, flag = Counter("tags.visits", default=7), Flag("tags.flag")
         started = time.monotonic()
         for _ in range(50):
-            assert ">7<" in rendered("dref visits", visits=visits)
-            assert ">off<" in rendered("dref flag", flag=flag)
+            assert f">{EMPTY}<" in rendered("dref visits", visits=visits)
+            assert f">{EMPTY}<" in rendered("dref flag", flag=flag)
             assert f">{EMPTY}<" in rendered('dref "tags.undeclared"')
-            assert (
-                Template("{% load dref %}{% if_flag flag %}new{% endif_flag %}").render(Context({"flag": flag})) == ""
-            )
-        assert time.monotonic() - started < 40 * base.LONGEST_BLOCK, "one wait per round would take 50"
+        assert time.monotonic() - started < 40, "one wait per tag would take 75"
 
-    async def test_async_view_shows_defaults(self) -> None:
-        assert ">7<" in rendered("dref visits", visits=Counter("tags.visits", default=7))
+    async def test_async_view_shows_no_defaults(self) -> None:
+        assert f">{EMPTY}<" in rendered("dref visits", visits=Counter("tags.visits", default=7))
 
 
 class TestScript:

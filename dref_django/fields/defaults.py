@@ -1,7 +1,7 @@
-"""Describes a ref field's default, so that two processes can tell whether they have the same one.
+"""Compares the defaults of ref fields, also between two processes.
 
-It needs no backend or codec. Equal values get the same description, such as 0 and `Decimal("0.0")`, a string and its
-member of `TextChoices`, or a set in any order.
+A description needs no backend or codec. Equal values get the same description, such as 0 and `Decimal("0.0")`, a
+string and its member of `TextChoices`, or a set in any order.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from django.utils import translation
 from django.utils.functional import Promise
 
 from dref_django.core.caught_errors import noting_breaks, raise_if_fatal
+from dref_django.core.codecs import type_of_default
 from dref_django.refs.base import UNSET
 
 
@@ -32,6 +33,19 @@ class Description(NamedTuple):
 
 
 _COMPUTED: Final = Description("computed", "", is_computed=True)
+
+
+def common_type(default: Any, missing: Any) -> Any:
+    """Returns the type for a `default` and a `missing` of which one is None. Otherwise the usual inference applies."""
+    if missing is UNSET or callable(default) or callable(missing):
+        return None
+    kinds = {str if isinstance(value, Promise) else type_of_default(value) for value in (default, missing)}
+    if len(kinds) == 1:
+        return None
+    if default is not None and missing is not None:
+        raise TypeError(f"default={default!r} and missing={missing!r} have different types. Change one, or give type=.")
+    (kind,) = filter(None, kinds)
+    return kind | None
 
 
 def describe(default: Any) -> Description:

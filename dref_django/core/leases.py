@@ -53,7 +53,9 @@ class Lease(NamedTuple):
         return since < self.deadline <= now or any(since < waiter.expires <= now for waiter in self.queue)
 
     def apply(self, command: Acquire | Renew | Release | Break, now: int) -> Outcome:
-        lease = self._replace(queue=tuple(waiter for waiter in self.queue if waiter.expires > now))
+        lease = self
+        if self.queue:
+            lease = self._replace(queue=tuple(waiter for waiter in self.queue if waiter.expires > now))
         match command:
             case Acquire():
                 return lease._acquire(command, now)

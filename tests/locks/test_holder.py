@@ -38,8 +38,9 @@ def test_block_names_its_line():
     both = ReadWriteLock("a")
     others = [Semaphore("a", 2), both.read(), both.write(), once("a"), DRef("a", 0).edit(), projects_own_lock()]
     for guard in (lock("a"), lock("a", timeout=None), *others):
-        with guard:
+        with guard as entered:
             assert holder() == line_above()
+            bool(entered)  # `once` must be asked
     with ExitStack() as stack:
         stack.enter_context(lock("a"))
         assert holder() == line_above()

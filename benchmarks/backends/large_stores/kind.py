@@ -73,7 +73,7 @@ class Kind:
 
         def blocking() -> None:
             with make() as entered:
-                bool(entered)  # `once` warns unless it is asked
+                bool(entered)  # `once` raises unless it is asked
 
         async def awaiting() -> None:
             async with make() as entered:

@@ -50,16 +50,16 @@ class TestWhatCannotBePart:
                 held.check()
         assert a.get() == 1
 
-    def test_once_inside_warns_when_its_body_changes_a_ref(self, caplog: pytest.LogCaptureFixture) -> None:
+    def test_once_inside_raises_when_its_body_changes_a_ref(self) -> None:
         points = Counter("points")
         once("above")(transaction(points.increment))()
         with transaction(), lock("plain"):
             once("reads").run(points.get)
             points.increment()
-        assert "@once" not in caplog.text
-        with transaction():
-            once("bonus").run(lambda: points.increment() + points.increment())
-        assert caplog.text.count("once 'bonus' changes 'points'") == 1
+        with transaction(), pytest.raises(DRefError, match="once 'bonus' cannot change 'points'"):
+            once("bonus").run(points.increment)
+        assert points.get() == 2
+        assert not once("bonus").done()
 
     async def test_blocking_block_in_a_loop_is_refused(self) -> None:
         with pytest.raises(SynchronousOnlyOperation):

@@ -92,6 +92,7 @@ class RefAdmin(EntryAdmin):
         with the URLconf. Not earlier, because every process of a project with the admin loads this module. Not at the
         first request, because threads that import one package at once may get it half loaded.
         """
+        from dref_django.backends.settings import BackendNotConfigured
         from dref_django.inputs.languages import messages_in
 
         from .layout import Layout
@@ -105,7 +106,7 @@ class RefAdmin(EntryAdmin):
             with messages_in(layout.language):
                 try:
                     return view(layout, request, **kwargs)
-                except DRefError as error:
+                except (DRefError, BackendNotConfigured) as error:
                     return layout.error_page(error)
 
         return wrapped

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from dref_django.core.hooks import atomic_blocks, transaction_end
+from dref_django.core.hooks import atomic_blocks, own_hooks, transaction_end
 from dref_django.core.hooks.connection_wrappers import wrap
 
 
@@ -42,6 +42,7 @@ def current(connection: BaseDatabaseWrapper) -> Outcome:
     outcome = Outcome(connection)
     if atomic_blocks.belongs_to_test(connection):  # `captureOnCommitCallbacks()` finds hooks by their position
         transaction_end.on_commit(connection, outcome)
-    else:  # a hook that raises drops the later ones
-        transaction_end.first_at_commit([connection], outcome)
+    else:
+        # It is first, because a hook that raises drops the later ones. If it were robust, it could hide a time limit.
+        hooks.insert(0, (wrap(connection).order.add(own_hooks.First), outcome, False))
     return outcome

@@ -5,9 +5,9 @@ import gc
 import pytest
 from django.conf import settings as current
 from django.contrib.auth.models import User
+from django.http import HttpResponse
 from django.test import Client
 from django.urls import path
-from django.views.static import serve
 
 from dref_django import Counter, DRef, Flag
 from tests.releases.stores import RELEASES, unpack
@@ -76,7 +76,11 @@ def test_page_is_stale_after_a_logout_and_live_after_the_next_sign_in(site, page
 
 def test_script_of_the_last_release_works_with_this_server(site, page, tmp_path):
     old = unpack(RELEASES[-1], "package", tmp_path) / "dref_django/static/dref_django"
-    site.urlpatterns.append(path("old/<path:path>", serve, {"document_root": old}))
+
+    def script(request, name):
+        return HttpResponse((old / name).read_bytes(), content_type="text/javascript")
+
+    site.urlpatterns.append(path("old/<path:name>", script))
     site.html = site.render("{% dref_script %}").replace("/static/dref_django/", "/old/")
     site.html += '<dref-value name="test.a"></dref-value> <dref-flag name="dref.flag:test.b" hidden>on</dref-flag>'
     page.open(site.url)

@@ -111,7 +111,7 @@ def test_epoch_covers_every_shard_and_outlasts_one_that_is_down(cluster, backend
 
 def test_watchers_of_other_shards_are_served(cluster, shard, backend):
     stuck, first, second = (
-        Counter(name_on(node, backend, start))
+        Counter(name_on(node, backend, start), unavailable="default")
         for node, start in ((shard, "stuck"), (cluster.nodes[0], "first"), (cluster.nodes[2], "second"))
     )
     for counter in (stuck, first, second):

@@ -204,7 +204,7 @@ def run(settings: str) -> str:
     program = (
         "import sys\n"
         "from django.conf import settings\n"
-        f"settings.configure(INSTALLED_APPS=['dref_django'], {settings})\n"
+        f"settings.configure(INSTALLED_APPS=['dref_django'], DREF_BACKEND='memory', {settings})\n"
         "import django; django.setup()\n"
         "from dref_django import Counter\n"
         "Counter('a').increment()\n"

@@ -11,8 +11,8 @@ from tests.support.servers import RedisServer
 
 restores_the_folder = pytest.mark.not_mysql("restores the site from a folder with its SQLite file")
 
-BEFORE = "class Article(models.Model):\n    score = DRefCounterField(mirror=True)\n    views = models.IntegerField()"
-AFTER = BEFORE.replace("models.IntegerField()", "DRefCounterField()")
+BEFORE = "class Article(models.Model):\n    score = DRefCounterField(mirror=True)\n    views = models.IntegerField(default=0)"
+AFTER = BEFORE.replace("models.IntegerField(default=0)", "DRefCounterField()")
 PATIENT = """
 import json
 from dref_django.backends.identity import guard

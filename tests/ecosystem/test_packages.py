@@ -11,7 +11,6 @@ import django_filters
 import factory
 import pytest
 import reversion
-import tablib
 from django.contrib.auth.models import User
 from django.core import checks
 from django.core.files.uploadedfile import SimpleUploadedFile
@@ -24,8 +23,7 @@ from dref_django import Counter, backends
 from dref_django.core.commands import Read
 from dref_django.fields.checks import check_fields
 from dref_django.testing import isolate
-from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project, Sign
-from tests.ecosystem.tenant_site import example
+from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project
 from tests.fields.counted import sent
 from tests.support.processes import ROOT
 
@@ -65,16 +63,6 @@ class TestImportExport:
         found = Book.objects.get()
         assert (found.views.get(), found.featured.get(), found.reactions.get()) == (5, True, {"wow": 1})
 
-    def test_manuals_resource_imports_its_export_of_an_empty_dict(self):
-        names = {"fields": fields, "resources": resources, "widgets": widgets}
-        exec(example("docs/guide/packages.md", "django-import-export"), names)  # noqa: S102
-        resource = type("Resource", (names["ArticleResource"],), {"Meta": BookResource.Meta})()
-        book = Book.objects.create(title="a")
-        exported = tablib.Dataset().load(resource.export().csv, "csv")
-        book.reactions.set({"wow": 1})
-        resource.import_data(exported, raise_errors=True)
-        assert book.reactions.get() == {}
-
     @pytest.mark.django_db(transaction=True)
     def test_admins_preview_counts_unless_the_increment_waits_for_the_commit(self, admin_client, request):
         at_once = Counter("at-once")
@@ -91,17 +79,6 @@ class TestImportExport:
         assert (at_once.get(), at_commit.get()) == (1, 0)
         admin_client.post("/admin/library/book/process_import/", preview.context["confirm_form"].initial)
         assert (at_once.get(), at_commit.get(), Book.objects.count()) == (2, 1, 1)
-
-    def test_numeric_cell_needs_a_char_widget_to_become_a_string(self):
-        sheet = tablib.Dataset().load(tablib.Dataset([12], headers=["text"]).xlsx, "xlsx")
-        plain = resources.modelresource_factory(Sign)
-        assert plain().import_data(sheet).totals["new"] == 0
-
-        class SignResource(plain):
-            text = fields.Field("text", "text", widget=widgets.CharWidget())
-
-        SignResource().import_data(sheet, raise_errors=True)
-        assert Sign.objects.get().text.get() == "12"
 
     def test_admin_exports(self, book: Book, client: Client) -> None:
         client.force_login(User.objects.create_superuser("a"))

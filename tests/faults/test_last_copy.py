@@ -11,7 +11,11 @@ from tests.support.servers import RedisServer
 
 restores_the_folder = pytest.mark.not_mysql("restores the site from a folder with its SQLite file")
 
-BEFORE = "class Article(models.Model):\n    score = DRefCounterField(mirror=True)\n    views = models.IntegerField(default=0)"
+BEFORE = """
+class Article(models.Model):
+    score = DRefCounterField(mirror=True)
+    views = models.IntegerField(default=0)
+"""
 AFTER = BEFORE.replace("models.IntegerField(default=0)", "DRefCounterField()")
 PATIENT = """
 import json

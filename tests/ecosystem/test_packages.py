@@ -118,7 +118,8 @@ class TestSimpleHistory:
     def test_records_a_mirrored_column_and_shares_no_name(self) -> None:
         poll = Poll.objects.create(score=43)
         poll.score.increment()
-        Poll.objects.filter(score=44).get().save()  # in a test, this query updates the column
+        Poll.objects.update(score_mirror=44)  # as the flusher does
+        Poll.objects.get().save()
         records = Poll.history.order_by("history_id")
         assert [(each.score.loaded, each.score_mirror) for each in records] == [(43, 43), (44, 44)]
         assert list(records.filter(score_mirror=43)) == [records[0]]

@@ -11,3 +11,4 @@ DREF_BACKEND = json.loads(os.environ["DREF_SITE_BACKEND"])
 
 if name := os.environ["DREF_SITE_POSTGRES"]:  # a database that has our tables
     DATABASES[name] = {**DATABASES["pg"], "NAME": name}  # noqa: F405
+SILENCED_SYSTEM_CHECKS = ["dref.E021", "dref.E023"]  # the tests' Redis is a cache too, and keeps nothing on the disk

@@ -24,4 +24,4 @@ LOGGING = {
     "handlers": {"stderr": {"class": "logging.StreamHandler"}},
     "root": {"handlers": ["stderr"]},
 }
-SILENCED_SYSTEM_CHECKS = ["dref.E023"]  # the tests' Redis keeps nothing on the disk
+SILENCED_SYSTEM_CHECKS = ["dref.E021", "dref.E023"]  # the tests' Redis is a cache too, and keeps nothing on the disk

@@ -9,7 +9,7 @@ from django.urls import path
 from dref_django.backends import get_backend
 from dref_django.fields.admin import DRefAdminMixin
 from tests.fields.counted import sent
-from tests.fields.shop.models import Article, Ticket
+from tests.fields.shop.models import Article, Magazine, Ticket
 from tests.support.kinds import installed, make
 
 pytestmark = [pytest.mark.django_db, pytest.mark.urls(__name__), pytest.mark.usefixtures("memory")]
@@ -42,6 +42,13 @@ def test_choices_have_labels_and_flags_have_icons(show, admin_class):
     Article.objects.create(featured=True)
     assert cells(show(admin_class, Ticket, list_display=["id", "state"]), "state") == ["Closed"]
     assert "icon-yes.svg" in cells(show(admin_class, Article, list_display=["id", "featured"]), "featured")[0]
+
+
+def test_field_without_a_value_or_default_is_empty(show):
+    Magazine.objects.create()
+    columns = ["id", "note", lambda row: Magazine.objects.get().note]
+    page = show(admin.ModelAdmin, Magazine, list_display=columns)
+    assert cells(page, "note") == cells(page, r"lambda\d") == ["-"]
 
 
 def test_method_may_return_the_attribute(show):

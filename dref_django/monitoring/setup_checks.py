@@ -17,7 +17,7 @@ from dref_django.limits.checks import check_proxies
 from .checks import PROBE_TIMEOUT
 from .declarations import needs_backend
 
-RISKS: Final = frozenset(("dref.E021", "dref.E022", "dref.E023", "dref.E029", "dref.E111", "dref.E144"))
+RISKS: Final = frozenset(("dref.E021", "dref.E022", "dref.E023", "dref.E028", "dref.E111", "dref.E144"))
 """The errors that do not make further checks fail. So `dref doctor` also reports a loss that they have caused."""
 
 

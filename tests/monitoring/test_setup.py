@@ -79,7 +79,7 @@ class TestRedis:
         with RedisServer(appendonly=False, extra=STOCK) as server:
             use_redis(settings, server.url)
             assert stopping_migrate() == {}
-            assert list(failing_deploy_checks()) == ["dref.E029"]
+            assert list(failing_deploy_checks()) == ["dref.E028"]
             settings.DEBUG = True
             assert failing_deploy_checks() == {}
 

@@ -74,7 +74,7 @@ def lesser_risks(where: str, facts: dict[str, str]) -> Iterator[CheckMessage]:
     text = f"{where} has no append-only file: a crash reverts refs to the last snapshot, if there is one."
     if is_production() and facts.get("connected_slaves") == "0":
         # docs: `--deploy`: Redis has neither an append-only file nor a replica, so a crash loses the latest writes
-        yield _error(text, _APPEND_ONLY, "dref.E029")
+        yield _error(text, _APPEND_ONLY, "dref.E028")
     else:
         # docs: Redis has no append-only file, but it has a replica, or `DEBUG` is on
         yield Info(text, hint=_APPEND_ONLY, id="dref.I023")

@@ -54,6 +54,7 @@ def test_dump_restores_every_value(site):
 
 def test_save_is_logged_while_the_backend_is_down(site, server):
     server.stop()
+    site.settings["DREF_BACKENDS"]["default"]["TIMEOUT"] = 0.1  # auditlog calls str() on each field
     site.run("""
         from djmoney.money import Money
         tea = Product.objects.get()

@@ -12,7 +12,7 @@ The *origin* is the key and database under which the instance was last loaded or
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy
@@ -22,7 +22,6 @@ from django.db import connections, models
 
 from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.hooks import atomic_blocks
-from dref_django.core.hooks.methods import unwrapped
 
 from . import names, tenants
 from .lifecycle import outcomes
@@ -94,19 +93,6 @@ def keep_first_value(row: Any, field: str, value: Staged) -> None:
 def mark_deleted(row: Any, field: str, *, is_known: bool) -> None:
     """Records that a stored value was deleted with the row. If `is_known`, the instance holds it, or there was none."""
     row._state.ref_deleted = {**getattr(row._state, "ref_deleted", {}), field: is_known}  # copies share the old dict
-
-
-def wrap_setstate(model: Any) -> Callable[..., None]:
-    """Returns a `__setstate__` that gives an origin to a stored row that was pickled without one."""
-    set_state = unwrapped(model, "__setstate__")
-
-    def wrapper(self: Any, *args: Any) -> None:
-        set_state(self, *args)
-        state = vars(self._state)
-        if "ref_origin" not in state and not state.get("adding", True):
-            state["ref_origin"] = self.pk, self._state.db
-
-    return wrapper
 
 
 # --- using it -------------------------------------------------------------------------------------------------------

@@ -53,5 +53,5 @@ def test_server_that_cannot_start_says_why():
         options = {"env": site.environment, "cwd": site.dir, "capture_output": True, "text": True, "timeout": PATIENCE}
         ended = subprocess.run(site._command(), check=False, **options)
     assert ended.returncode
-    assert "It was read during an import" in ended.stderr
+    assert "read during an import, which keeps the process from starting" in ended.stderr
     assert "maintenance.peek()" in ended.stderr

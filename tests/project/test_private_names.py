@@ -22,7 +22,7 @@ DOCUMENTED = {
     *("_asdict", "_field_defaults", "_fields", "_make", "_replace"),  # of named tuples
     *("_current_frames", "_exit", "_getframe", "_thread"),  # of sys and os, and a module
 }
-OURS = {"_display", "_mirror", "_namesakes", "_timers", "_value_for_page"}
+OURS = {"_copied", "_display", "_mirror", "_namesakes", "_timers", "_value_for_page"}
 """Our own names that the search below takes for foreign ones."""
 ONLY_ON_PYTHON_3_11 = {"_release_waiter"}
 

@@ -72,5 +72,6 @@ def test_pickled_rows_and_querysets_load(tmp_path, redis_server):
     site.models(MODELS)
     previous = unpack(RELEASES[-1], "package", tmp_path / "release")
     site.run(SET_UP + PICKLE, previous)
-    site.run(LOAD + COPY + PICKLE + PICKLE_COPIES)
+    site.run(LOAD + PICKLE + PICKLE_COPIES)
     site.run(LOAD + LOAD_COPIES, previous)
+    site.run(LOAD + COPY)

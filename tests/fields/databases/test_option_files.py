@@ -18,7 +18,7 @@ def site(tmp_path, redis_server):
 def through_file(site, name):
     """Returns DATABASES for the site's database `name`. Each database has its option file at the same path."""
     given = site.database(name)
-    lines = "[client]\n  database = {NAME}\n# a comment\n  user={USER}\nhost = '{HOST}'\nport = {PORT}\n".format(**given)
+    lines = "[client]\n  database = {NAME}\n# a note\n  user={USER}\nhost = '{HOST}'\nport = {PORT}\n".format(**given)
     (site.folder / "my.cnf").write_text(lines)
     return {"default": {"ENGINE": given["ENGINE"], "OPTIONS": {"read_default_file": str(site.folder / "my.cnf")}}}
 

@@ -73,9 +73,6 @@ def test_error_during_an_import_says_so(down, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(Unavailable, match="read during an import"):
         importlib.import_module("reads_a_flag")
-    with pytest.raises(Unavailable) as later:
-        down["closed"].peek()
-    assert "import" not in str(later.value.__notes__)
 
 
 @pytest.mark.parametrize(

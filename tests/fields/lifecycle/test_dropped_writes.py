@@ -1,17 +1,34 @@
 """A write is stored or refused, never dropped."""
 
+import itertools
+import json
+
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import transaction
 from django.db.models.signals import post_init
 
 from dref_django import InvalidValue, join_transaction
-from dref_django.fields import UnsavedRow
-from tests.fields.shop.models import Article, Review, Ticket
+from dref_django.fields import DRefField, UnsavedRow
+from tests.fields.lifecycle.next_release import with_field
+from tests.fields.shop.models import Article, Part, Review, Ticket
 
 pytestmark = pytest.mark.django_db(
     databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
 )
+
+
+class Salted:
+    """A codec that never gives the same bytes twice, as one that encrypts."""
+
+    name = "salted"
+    salts = itertools.count()
+
+    def encode(self, value):
+        return json.dumps([next(self.salts), value]).encode()
+
+    def decode(self, data):
+        return json.loads(data)[1]
 
 
 @pytest.mark.usefixtures("memory")
@@ -73,6 +90,16 @@ class TestChangeInPlace:
             ticket.save()
         ticket.save()
         assert ticket.tags.get() == ["a", "b"]
+
+    def test_is_told_from_another_encoding_of_the_same_value(self):
+        model = with_field(Part, DRefField, default=list, codec=f"{__name__}.Salted")
+        row = model.objects.get(pk=model.objects.create(ref=["a"]).pk)
+        seen = row.ref.loaded
+        model.ref.at(row.pk).set(["b"])
+        row.save()
+        seen.append("c")
+        with self.refused():
+            row.save()
 
     def test_is_discarded_by_a_refresh(self, ticket):
         ticket.tags.loaded.append("b")

@@ -1,7 +1,7 @@
 """Plain operations on rows take few round trips, and need no backend."""
 
 import pytest
-from django.db import connections
+from django.db import connections, transaction
 from django.test.utils import CaptureQueriesContext
 
 from tests.fields.counted import sent
@@ -41,3 +41,27 @@ def test_rows_are_created_saved_and_deleted_during_an_outage(request):
         article.delete()
         Article.objects.filter(title="gone").delete()
     assert [row.title for row in Article.objects.all()] == ["kept"]
+
+
+class CountedHook:
+    comparisons = 0
+
+    def __call__(self):
+        pass
+
+    def __eq__(self, other):
+        self.comparisons += 1
+        return self is other
+
+    __hash__ = None
+
+
+@pytest.mark.usefixtures("memory")
+def test_saving_a_value_does_not_search_the_hooks_of_a_long_transaction():
+    hook = CountedHook()
+    with transaction.atomic():
+        row = Article.objects.create()
+        connections["default"].run_on_commit.insert(0, (set(), hook, False))
+        row.views = 1
+        row.save()
+    assert hook.comparisons == 0

@@ -4,6 +4,7 @@ The *origin* is the key and database under which the instance was last loaded or
 `_state`, in types that any release can unpickle:
 
 - `ref_origin`: the primary key and the database's alias.
+- `ref_model`: the model's label. A parent's instance may become a child's, whose own fields had no values.
 - `ref_namespaces`: the namespace of the refs by model label, if the project's own function chooses it.
 - `ref_insert`: the `Outcome` of the INSERT. After a rollback, the key may belong to another row.
 - `ref_first_values`: values that were written ahead of that INSERT's commit, and that a retry needs again.
@@ -42,6 +43,7 @@ def record(row: Any, using: str | None) -> None:
     """Makes the row with the instance's current key in the database `using` its origin."""
     forget(row)
     row._state.ref_origin = row.pk, using
+    row._state.ref_model = row._meta.label
     if namespaces := namespaces_of(row, using):
         row._state.ref_namespaces = namespaces
 
@@ -133,13 +135,18 @@ def original_of(row: Any, field: str) -> Any:
             raise values_lost(row)
         return None
     origin = of(row)
-    if origin is None:
+    if origin is None or not _had_field(row, field):
         return None
     original = copy(row)
     original.pk, original._state.db = origin
     original._state.adding = False
     vars(original._state).pop("ref_deleted", None)
     return original
+
+
+def _had_field(row: Any, field: str) -> bool:
+    label = getattr(row._state, "ref_model", row._meta.label)
+    return label == row._meta.label or any(each.name == field for each in ref_fields(row._meta.apps.get_model(label)))
 
 
 def values_lost(row: models.Model) -> UnsavedRow:

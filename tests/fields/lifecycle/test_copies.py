@@ -13,7 +13,7 @@ from dref_django.core.commands import Read
 from dref_django.fields import UnsavedRow
 from tests.fields.counted import sent
 from tests.fields.lifecycle import namespaces
-from tests.fields.shop.models import Article, Review, Topic
+from tests.fields.shop.models import Article, Product, Review, Topic
 
 pytestmark = pytest.mark.django_db(
     databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
@@ -78,6 +78,44 @@ class TestCopy:
         article.pk = other.pk
         article.save()
         assert (other.stock.get(), other.views.get()) == (40, 0)
+
+    @pytest.mark.parametrize("model", [Article, Review])
+    def test_from_a_database_without_values_does_not_reset_a_live_row(self, model):
+        live = model.objects.create(title="live", views=900)
+        model.objects.using("pg").create(pk=live.pk, title="restored")
+        with pytest.raises(InvalidValue, match=r"Article\.views.*update_fields"):
+            model.objects.using("pg").get().save(using="default")
+        assert (model.objects.get().title, live.views.get()) == ("live", 900)
+
+        model.objects.using("pg").get().save(using="default", update_fields=["title"])
+        assert (model.objects.get().title, Article.views.at(live.pk).get()) == ("restored", 900)
+
+        restored = model.objects.using("pg").get()
+        restored.views = 0
+        restored.save(using="default")
+        assert Article.views.at(live.pk).get() == 0
+
+    def test_in_another_database_can_be_repeated(self):
+        article = Article.objects.create(stock=40)
+        for stock in (39, 38):
+            article.stock.decrement()
+            Article.objects.get().save(using="pg")
+            assert Article.stock.at(article.pk, using="pg").get() == stock
+
+    def test_is_not_made_of_an_object_that_an_upsert_did_not_insert(self):
+        stored = Product.objects.create(sku="a", ref=40)
+        (skipped,) = Product.objects.bulk_create([Product(sku="a")], ignore_conflicts=True)
+        skipped.pk = stored.pk
+        skipped.save()
+        assert Product.ref.at(stored.pk).get() == 40
+
+    def test_is_not_made_of_a_parent_that_becomes_a_child(self):
+        Review.objects.create(stock=40, stars=5).delete(keep_parents=True)
+        article = Article.objects.get()
+        review = Review(article_ptr_id=article.pk)
+        vars(review).update(vars(article))
+        review.save()
+        assert (review.stock.get(), review.stars.get()) == (40, 3)
 
     def test_of_a_child_has_the_values_of_both_tables_and_their_mirrors(self):
         review = loaded(Review.objects, stock=40, stars=5, score=9)

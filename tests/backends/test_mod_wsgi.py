@@ -6,8 +6,9 @@ from unittest import mock
 
 import pytest
 
-from dref_django import Counter
+from dref_django import Counter, Series
 from dref_django.backends.retry import NotSent
+from dref_django.series.pending import PendingSeries
 from tests.support.kinds import installed, make
 
 
@@ -55,3 +56,20 @@ def test_sub_interpreter_buffers_only_while_the_backend_is_down(request, monkeyp
         views.flush()
         views.increment()
         assert views.get() == 3
+
+
+@pytest.mark.usefixtures("dref_isolated")
+def test_series_are_written_from_the_start_of_a_shutdown(monkeypatch):
+    callbacks = []
+    module = SimpleNamespace(application_group="shop.example|", subscribe_shutdown=callbacks.append)
+    monkeypatch.setitem(sys.modules, "mod_wsgi", module)
+    monkeypatch.setattr("dref_django.series.series.pending_series", PendingSeries())
+    revenue = Series("revenue", flush_interval=3600)
+    revenue.add(5)
+    assert revenue.total("1h") == 0
+
+    for callback in callbacks:
+        callback("process_stopping", shutdown_reason="")
+    assert revenue.total("1h") == 5
+    revenue.add(2)  # a request that is still running
+    assert revenue.total("1h") == 7

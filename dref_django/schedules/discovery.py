@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Iterator
 from functools import lru_cache
 from importlib import import_module
 from typing import Final
@@ -22,6 +23,7 @@ _DECLARES: Final = re.compile(
     rb"from dref_django[\w.]* import (\([^)]*|.*)\bschedule\b|\bdref_django\.schedule\b|^[ \t]*@(\w+\.)*schedule\(",
     re.MULTILINE,
 )
+_OF_TESTS: Final = re.compile(r"\.(tests|test_\w*|conftest)(\.|$)")
 
 
 def import_tasks() -> dict[str, Exception]:
@@ -33,13 +35,21 @@ def import_tasks() -> dict[str, Exception]:
 def _import_tasks(installed: tuple[AppConfig, ...]) -> dict[str, Exception]:
     """`installed` is the cache key, because tests change the installed apps."""
     errors = {}
-    for name in [name for spec in app_modules("tasks") for name in modules_matching(spec, _DECLARES)]:
+    for name in list(_declaring_modules()):
         try:
             import_module(name)
         except Exception as error:
             logger.exception("dref: the schedules in %s are missing, because it cannot be imported", name)
             errors[name] = error
     return errors
+
+
+def _declaring_modules() -> Iterator[str]:
+    """Leaves out the tests in a package: their schedules must not run, and a server may lack what they import."""
+    for spec in app_modules("tasks"):
+        for name in modules_matching(spec, _DECLARES):
+            if not _OF_TESTS.search(name.removeprefix(spec.name)):
+                yield name
 
 
 def require_tasks() -> None:

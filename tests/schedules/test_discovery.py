@@ -125,3 +125,10 @@ def test_module_without_schedules_is_not_imported(install, caplog):
     assert not [each for each in checks.run_checks(tags=["dref"]) if each.is_serious()]
     start_schedules()
     assert "only_on_workers" not in caplog.text
+
+
+@pytest.mark.parametrize("path", ["tasks/tests.py", "tasks/tests/jobs.py", "tasks/test_jobs.py", "tasks/conftest.py"])
+def test_tests_in_a_package_are_not_imported(install, path):
+    install("import only_for_developers\n" + CELERY, path)
+    assert not [each for each in checks.run_checks(tags=["dref"]) if each.is_serious()]
+    start_schedules()

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 from celery import chord, group
+from django.db import connection
 
 from dref_django import schedule
 from dref_django.monitoring import health
@@ -88,6 +89,12 @@ class TestOutage:
         assert tasks.Attempt(mail).may_be_retried(error, may_double=False)
         mail.app.conf.task_always_eager = True
         assert not tasks.Attempt(mail).may_be_retried(error, may_double=True)
+
+    def test_wrapper_that_the_project_adds_on_connecting_stays(self, monkeypatch):
+        monkeypatch.setattr(connection, "execute_wrappers", [])
+        with tasks.Attempt(Task(None)).watching_queries():
+            connection.execute_wrappers.append(print)
+        assert connection.execute_wrappers == [print]
 
     def test_mistake_fails_at_once(self):
         task = schedule(every=YEAR, retry=True, name="mail")(Task(TypeError("an argument is missing")))

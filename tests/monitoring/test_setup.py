@@ -124,6 +124,13 @@ class TestRaft:
         assert health.check().state is health.State.DOWN
         assert list(tmp_path.iterdir()) == []
 
+    def test_deploy_checks_name_the_missing_folder_once(self, settings, tmp_path):
+        settings.BASE_DIR = tmp_path
+        settings.DREF_BACKEND = "raft"
+        Limit("exports", "5/m")
+        found = checks.run_checks(tags=["dref"], include_deployment_checks=True)
+        assert [each.id for each in found if "DATA_DIR" in each.msg] == ["dref.E111"]
+
     def test_opens_the_data_that_it_has(self, settings, tmp_path):
         settings.BASE_DIR, settings.DEBUG = tmp_path, True
         settings.DREF_BACKEND = {"BACKEND": "raft", "TIMEOUT": PATIENCE}

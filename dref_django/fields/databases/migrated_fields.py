@@ -237,7 +237,8 @@ def _renamed_field(model: type[models.Model], old: str, candidates: list[str]) -
     renames = " or ".join(f'RenameRefField("{name}", "{old}", "{new}")' for new in candidates)
     hint = (
         f"Run `manage.py makemigrations {model._meta.app_label} --empty`, and add an operation from "
-        f'dref_django.fields.operations: {renames} if it was renamed, or else RemoveRefField("{name}", "{old}").'
+        f'dref_django.fields.operations: {renames} if it was renamed, or else RemoveRefField("{name}", "{old}"). '
+        "If you have only switched branches, first run migrate on a branch that has neither field."
     )
     # docs: `--deploy` and `migrate`: a ref field seems to be renamed without an operation; see docs/guide/renames.md
     return checks.Error(text, hint=hint, obj=model, id="dref.E127")

@@ -165,6 +165,14 @@ def test_one_field_can_be_removed_while_another_is_added_and_rolled_back(site):
     deploy(site, "stock = DRefCounterField()", "passes(); assert values() == [40]")
 
 
+def test_field_of_another_branch_needs_no_operation(site):
+    deploy(site, "stock = DRefCounterField()", FIRST)
+    deploy(site, "likes = DRefCounterField()", 'stops("a branch that has neither")')
+    deploy(site, "pass", "passes()")
+    deploy(site, "likes = DRefCounterField()", "passes()")
+    deploy(site, "stock = DRefCounterField()", "passes()")
+
+
 def test_no_operation_is_needed_where_no_values_can_be_meant(site):
     deploy(site, "first = DRefCounterField()", 'succeeds("makemigrations shop"), passes()')
     deploy(site, "stock = DRefCounterField()", "passes(), Order.objects.create(stock=40)")

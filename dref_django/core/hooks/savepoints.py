@@ -14,6 +14,8 @@ class Savepoints(set[str]):
 
     number = 0
     """The highest savepoint number that precedes the hook. A rollback to it, or to a lower one, cancels the hook."""
+    is_rolled_back = False
+    """Whether a rollback to such a savepoint has happened."""
 
 
 class SavepointOrder:
@@ -45,6 +47,7 @@ class SavepointOrder:
         """Makes a rollback to the savepoint `sid` cancel the commit hooks that `add` has recorded after it."""
         for savepoints in self._since(sid):
             savepoints.add(sid)
+            savepoints.is_rolled_back = True
             self.hooks.pop()
 
     def _since(self, sid: str) -> list[Savepoints]:

@@ -135,7 +135,7 @@ def _committing(connection: BaseDatabaseWrapper) -> Iterator[None]:
     for _, hook, *_ in connection.run_on_commit:
         if isinstance(hook, _Batch):
             hook.is_late = has_other_hooks
-        elif not isinstance(hook, own_hooks.Check | own_hooks.ReleaseHook | outcomes.Outcome):
+        elif not isinstance(hook, own_hooks.Check | own_hooks.ReleaseHook | outcomes.CommitMark):
             has_other_hooks = True
     for batch in batches:
         batch.keeps_all = has_other_hooks

@@ -43,25 +43,10 @@ def test_rows_are_created_saved_and_deleted_during_an_outage(request):
     assert [row.title for row in Article.objects.all()] == ["kept"]
 
 
-class CountedHook:
-    comparisons = 0
-
-    def __call__(self):
-        pass
-
-    def __eq__(self, other):
-        self.comparisons += 1
-        return self is other
-
-    __hash__ = None
-
-
 @pytest.mark.usefixtures("memory")
-def test_saving_a_value_does_not_search_the_hooks_of_a_long_transaction():
-    hook = CountedHook()
+def test_import_adds_no_commit_hook_per_row():
+    """Each rollback to a savepoint goes through all hooks, so an import that skips duplicates would be quadratic."""
     with transaction.atomic():
-        row = Article.objects.create()
-        connections["default"].run_on_commit.insert(0, (set(), hook, False))
-        row.views = 1
-        row.save()
-    assert hook.comparisons == 0
+        for title in "abc":
+            Article.objects.get_or_create(title=title)
+        assert len(connections["default"].run_on_commit) == 1

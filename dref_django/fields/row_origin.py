@@ -5,6 +5,7 @@ The *origin* is the key and database under which the instance was last loaded or
 
 - `ref_origin`: the primary key and the database's alias.
 - `ref_model`: the model's label. A parent's instance may become a child's, whose own fields had no values.
+- `ref_home`: an earlier origin, if the instance was since saved with that key in another database.
 - `ref_namespaces`: the namespace of the refs by model label, if the project's own function chooses it.
 - `ref_insert`: the `Outcome` of the INSERT. After a rollback, the key may belong to another row.
 - `ref_first_values`: values that were written ahead of that INSERT's commit, and that a retry needs again.
@@ -25,6 +26,7 @@ from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.hooks import atomic_blocks
 
 from . import names, tenants
+from .databases import aliases
 from .lifecycle import outcomes
 from .registry import ref_fields
 from .row_state import Key, Staged, UnsavedRow
@@ -50,14 +52,17 @@ def record(row: Any, using: str | None) -> None:
 
 def forget(row: Any) -> None:
     row._state.ref_origin = None
-    for name in ("ref_namespaces", "ref_insert", "ref_first_values", "ref_deleted"):
+    for name in ("ref_home", "ref_namespaces", "ref_insert", "ref_first_values", "ref_deleted"):
         vars(row._state).pop(name, None)
 
 
 def record_save(row: Any, using: str, *, is_new: bool) -> None:
     """Records the row that the instance was just saved as."""
     if is_new or not is_unchanged(row, row.pk, using):
+        home = getattr(row._state, "ref_home", None) or of(row)
         record(row, using)
+        if home is not None and home[0] == row.pk and home[1] not in aliases.same_database(using):
+            row._state.ref_home = home
     if not is_new:
         return
     connection = connections[using]
@@ -119,6 +124,12 @@ def is_unchanged(row: models.Model, pk: Any, using: str | None) -> bool:
     """Whether the instance came from that key and database, and was not deleted since. It is a cheap first test."""
     state = vars(row._state)
     return state.get("ref_origin") == (pk, using) and "ref_deleted" not in state
+
+
+def stands_for(row: models.Model, pk: Any, using: str | None) -> bool:
+    """Whether the instance is that row's own, and no copy. It may have been saved in other databases meanwhile."""
+    state = vars(row._state)
+    return (pk, using) in (state.get("ref_origin"), state.get("ref_home")) and "ref_deleted" not in state
 
 
 def is_deleted(row: models.Model, field: str) -> bool:

@@ -102,6 +102,22 @@ class TestCopy:
             Article.objects.get().save(using="pg")
             assert Article.stock.at(article.pk, using="pg").get() == stock
 
+    def test_in_another_database_does_not_revert_its_original(self):
+        article = loaded(Article.objects, stock=40)
+        for stock in (39, 38):
+            article.save(using="pg")
+            Article.stock.at(article.pk).decrement()
+            article.save(using="default")
+            assert (article.stock.get(), Article.stock.at(article.pk, using="pg").get()) == (stock, stock + 1)
+
+    def test_that_was_moved_to_another_database_brings_its_values_back(self):
+        article = loaded(Article.objects, stock=40)
+        article.save(using="pg")
+        Article.objects.all().delete()
+        article.stock.decrement()
+        article.save(using="default")
+        assert Article.objects.get().stock.get() == 39
+
     def test_is_not_made_of_an_object_that_an_upsert_did_not_insert(self):
         stored = Product.objects.create(sku="a", ref=40)
         (skipped,) = Product.objects.bulk_create([Product(sku="a")], ignore_conflicts=True)
@@ -227,6 +243,23 @@ def test_retried_insert_takes_no_values_from_the_row_that_got_its_key(database, 
     topic.slug = "free"
     topic.save()
     assert topic.followers.get() == 0
+
+
+@pytest.mark.usefixtures("memory")
+def test_rollback_to_a_savepoint_voids_only_the_inserts_since():
+    with transaction.atomic():
+        with transaction.atomic():
+            before = Topic.objects.create(slug="before")
+        with transaction.atomic():
+            undone = Topic.objects.create(slug="taken")
+            transaction.set_rollback(True)
+        after = Topic.objects.create(slug="taken")
+    for topic in (before, after):
+        Topic.followers.at(topic.pk).set(900)
+    for number, topic in enumerate((before, undone, after)):
+        topic.slug = f"copy{number}"
+        topic.save()
+    assert [topic.followers.get() for topic in (before, undone, after)] == [900, 0, 900]
 
 
 @contextmanager

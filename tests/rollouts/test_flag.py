@@ -21,6 +21,43 @@ def of_the_release_before(using: str) -> DRef[bool]:
     return DRef("new-checkout", False, type=bool, using=using)
 
 
+class TestChangingAFlagThatOnlyItsRolloutTurnsOn:
+    """A change starts from what `get()` returns. Otherwise a loop of `get()` and `compare_and_set()` never ends."""
+
+    @pytest.fixture
+    def checkout(self) -> Flag:
+        checkout = Flag("new-checkout")
+        checkout.roll_out(percent=100)
+        return checkout
+
+    def test_compare_and_set(self, checkout: Flag, call: Caller) -> None:
+        assert not call(checkout, "compare_and_set", False, True)
+        assert call(checkout, "compare_and_set", True, False)
+        assert not checkout.on(7)
+
+    def test_get_and_set(self, checkout: Flag, call: Caller) -> None:
+        assert call(checkout, "get_and_set", False)
+
+    def test_edit(self, checkout: Flag) -> None:
+        with checkout.edit() as draft:
+            draft.value = False
+        assert not checkout.on(7)
+
+    def test_in_a_transaction(self, checkout: Flag) -> None:
+        with transaction():
+            assert checkout.compare_and_set(checkout.get(), False)
+        assert not checkout.on(7)
+
+    def test_toggle_after_a_commit(self, checkout: Flag) -> None:
+        with transaction():
+            checkout.on_commit().toggle()
+        assert not checkout.on(7)
+
+    def test_partial_rollout_counts_as_off(self, checkout: Flag) -> None:
+        checkout.roll_out(percent=99)
+        assert checkout.compare_and_set(False, True)
+
+
 class TestOneConcept:
     def test_a_plain_flag_is_the_same_for_everybody(self, call: Caller) -> None:
         checkout = Flag("new-checkout")

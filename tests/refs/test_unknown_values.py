@@ -104,6 +104,16 @@ def test_if_flag_raises(down, flag):
         render("{% if_flag " + flag + " %}{% endif_flag %}", **down)
 
 
+@pytest.mark.parametrize("text", ["{{ payments|yesno }}", "{% firstof closed 'open' %}", "{{ plain|yesno:'on,off' }}"])
+def test_filter_or_tag_that_tests_a_boolean_raises(down, text):
+    with pytest.raises(Unavailable):
+        render(text, plain=DRef("plain", default=True), **down)
+
+
+def test_fallback_for_other_values_is_shown(down):
+    assert render("{{ visits|default:'?' }}{% firstof job.name '!' %}", **down) == "?!"
+
+
 def test_condition_that_does_not_need_the_value_works(down):
     text = "{{ visits }}{% if 1 or payments %}a{{ visits }}{% if not 0 %}b{% endif %}{% endif %}"
     assert render(text, **down) == "ab"

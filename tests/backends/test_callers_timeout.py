@@ -77,22 +77,31 @@ async def test_contended_change(proxy, method):
     assert await ends_when_cancelled(changing)
 
 
-async def test_commit_logs_the_changes_that_were_to_follow(proxy, caplog):
+async def test_commit_makes_or_logs_the_changes_that_were_to_follow(proxy, caplog):
     committing = asyncio.Event()
+    shipped = Counter("shipped")
 
     async def sell():
         async with transaction():
             await Counter("sold").aincrement()
-            Counter("shipped").on_commit().increment()
+            shipped.on_commit().increment()
             proxy.blackhole(requests=False)
             committing.set()
+
+    def lost():
+        return [record.getMessage() for record in caplog.records if getattr(record, "dref_event", "") == "change_lost"]
 
     selling = asyncio.create_task(sell())
     await committing.wait()
     assert await ends_when_cancelled(selling)
-    (record,) = [record for record in caplog.records if getattr(record, "dref_event", "") == "change_lost"]
-    assert record.levelname == "ERROR"
-    assert "shipped" in record.getMessage()
+    assert not lost()  # its thread is still waiting for the server
+    proxy.heal()
+    proxy.cut()
+    async with asyncio.timeout(PATIENCE):
+        while not (await shipped.aget() or lost()):
+            pass
+    # It is logged if the reply to the commit itself was swallowed.
+    assert await shipped.aget() + sum("shipped" in message for message in lost()) == 1
 
 
 async def lose_the_connection(proxy):

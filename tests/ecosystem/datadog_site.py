@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import logging.handlers
 import queue
 from pathlib import Path
 
@@ -55,8 +54,6 @@ settings.configure(
     DREF_BACKEND={"BACKEND": "raft", "TIMEOUT": PATIENCE, "OPTIONS": {"DATA_DIR": str(Path("node").absolute())}},
 )
 application = get_asgi_application()
-warnings = logging.handlers.BufferingHandler(1000)
-logging.getLogger("dref_django").addHandler(warnings)
 
 
 @wrapt.decorator
@@ -166,11 +163,17 @@ def job():
     return [reference().name for reference in unreleased.get()]
 
 
-@dref.lock("nightly")
-@dref.schedule("0 3 * * *")
-@traced
-def nightly():
-    pass
+refusal = ""
+try:
+
+    @dref.lock("nightly")
+    @dref.schedule("0 3 * * *")
+    @traced
+    def nightly():
+        pass
+
+except TypeError as error:
+    refusal = str(error)
 
 
 def observe_jobs():
@@ -187,4 +190,4 @@ def observe_jobs():
 
 def main():
     seen = observe_requests() | observe_writes() | observe_guards() | observe_jobs()
-    print(json.dumps(seen | {"warnings": [record.getMessage() for record in warnings.buffer]}))
+    print(json.dumps(seen | {"refusal": refusal}))

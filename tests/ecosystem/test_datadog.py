@@ -77,5 +77,5 @@ def test_wrapped_schedule_and_callback_run(seen):
     assert seen["ran"] == ["callback", "schedule"]
 
 
-def test_lock_above_a_wrapped_schedule_is_logged(seen):
-    assert [line for line in seen["warnings"] if "does not guard tests.ecosystem.datadog_site.nightly" in line]
+def test_lock_above_a_wrapped_schedule_raises(seen):
+    assert "does not guard tests.ecosystem.datadog_site.nightly" in seen["refusal"]

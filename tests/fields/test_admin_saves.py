@@ -47,6 +47,7 @@ class ArticleInline(admin.TabularInline):
 
 def site_with(name, *mixins):
     site = admin.AdminSite(name)
+    admin.sites.all_sites.discard(site)  # or the system checks of other tests would miss the mixin
     site.register(Article, type("Admin", (*mixins, ArticleAdmin), {}))
     site.register(Author, inlines=[type("Inline", (*mixins, ArticleInline), {})], save_as=True)
     return site

@@ -109,10 +109,10 @@ class TestSet:
         assert Article.views.at(pk=7).get() == 5
 
     def test_unknown_name_is_created_with_a_warning_that_names_the_one_that_is_meant(self) -> None:
-        outcome = dref("set", "declared.banner", "true")
+        outcome = dref("set", "app.declared.baner", "true")
         assert outcome.code == 0
-        assert anything("declared.banner").get() is True
-        assert "Did you mean 'app.declared.banner'?" in outcome.err
+        assert anything("app.declared.baner").get() is True
+        assert "Did you mean 'app.declared.banner'" in outcome.err
         assert dref("add", "declared.seats").out == "1\n"
 
     def test_what_is_no_json_is_code_2(self) -> None:

@@ -247,9 +247,13 @@ async def lost_reply_on_a_page(site):
 
 def ofrep(site):
     ask = partial(Client().post, data={"context": {"targetingKey": "ann"}}, content_type="application/json")
-    text = "\n".join(ask(f"/ofrep/v1/evaluate/flags{end}").text for end in ("", "/outflow.public.beta", "/outflow.key"))
-    assert "outflow.public.beta" in text
-    assert '"value"' in text or not site.works
+    responses = [ask(f"/ofrep/v1/evaluate/flags{end}") for end in ("", "/outflow.public.beta", "/outflow.key")]
+    text = "\n".join(response.text for response in responses)
+    if site.works:
+        assert "outflow.public.beta" in text
+        assert '"value"' in text
+    else:
+        assert [response.status_code for response in responses[:2]] == [503, 503]
     return text
 
 

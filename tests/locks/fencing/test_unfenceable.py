@@ -1,10 +1,7 @@
 """A filter or a table that a fence cannot guard raises, or fails a check."""
 
-from unittest import mock
-
 import pytest
-from django.core import checks
-from django.db import connection, connections
+from django.db import connection
 from django.db.models import Exists, F, OuterRef, Window
 from django.db.models.functions import RowNumber
 from django.test.utils import isolate_apps
@@ -65,14 +62,6 @@ class TestFilters:
             assert write(orders.filter(Exists(orders.filter(pk=OuterRef("pk"), name="a")))) == 1
 
 
-def test_checks_of_models_do_not_ask_for_the_engine(monkeypatch):
-    """Since Django 6.1 they get all databases with every command, also while an image is built."""
-    monkeypatch.setattr(connections["default"], "vendor", "mysql")
-    monkeypatch.setattr(connection.introspection, "get_storage_engine", mock.Mock(), raising=False)
-    Order.check(databases=["default"])
-    assert not connection.introspection.get_storage_engine.called
-
-
 @pytest.mark.only_mysql
 @pytest.mark.django_db(transaction=True)
 @isolate_apps("tests.app")
@@ -82,17 +71,13 @@ def test_table_without_transactions_is_an_error_until_the_hint_is_followed(engin
         class Meta:
             app_label = "app"
 
-    def messages():
-        found = checks.run_checks(Ledger._meta.apps.get_app_configs(), [checks.Tags.database], databases=["default"])
-        return [each for each in found if each.id.startswith("dref.")]
-
-    assert messages() == []  # before `migrate`
+    assert Ledger.check(databases=["default"]) == []  # before `migrate`
     with connection.cursor() as cursor:
         cursor.execute(f"CREATE TABLE app_ledger (id bigint PRIMARY KEY, fence_token bigint) ENGINE={engine}")
         try:
-            (error,) = messages()
+            (error,) = Ledger.check(databases=["default"])
             assert error.id == "dref.E051"
             cursor.execute(error.hint.split("`")[1])
-            assert messages() == []
+            assert Ledger.check(databases=["default"]) == []
         finally:
             cursor.execute("DROP TABLE app_ledger")

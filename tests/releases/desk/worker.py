@@ -17,6 +17,7 @@ PROCESSORS = [
     "django.contrib.messages.context_processors.messages",
 ]
 SETTINGS = {
+    "SILENCED_SYSTEM_CHECKS": ["dref.E023"],  # the tests' Redis keeps nothing on the disk
     "SECRET_KEY": "only for the comparison of releases",
     "ALLOWED_HOSTS": ["testserver"],
     "INSTALLED_APPS": [*(f"django.contrib.{name}" for name in CONTRIB), "dref_django", "rest_framework", __package__],

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 from celery import chord, group
-from django.db import connection
+from django.db import connection, connections
 
 from dref_django import schedule
 from dref_django.monitoring import health
@@ -91,7 +91,7 @@ class TestOutage:
         assert not tasks.Attempt(mail).may_be_retried(error, may_double=True)
 
     def test_wrapper_that_the_project_adds_on_connecting_stays(self, monkeypatch):
-        monkeypatch.setattr(connection, "execute_wrappers", [])
+        monkeypatch.setattr(connections["default"], "execute_wrappers", [])
         with tasks.Attempt(Task(None)).watching_queries():
             connection.execute_wrappers.append(print)
         assert connection.execute_wrappers == [print]

@@ -1,4 +1,4 @@
-"""System checks of the set-ups that lose values. With `DEBUG` off, they stop `migrate`."""
+"""System checks of the set-ups that lose values, or share them with another site. They stop `migrate`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from dref_django.limits.checks import check_proxies
 from .checks import PROBE_TIMEOUT
 from .declarations import needs_backend
 
-RISKS: Final = frozenset(("dref.E021", "dref.E022", "dref.E023", "dref.E028", "dref.E111", "dref.E144"))
+RISKS: Final = frozenset(
+    ("dref.E021", "dref.E022", "dref.E023", "dref.E028", "dref.E029", "dref.E039", "dref.E111", "dref.E144")
+)
 """The errors that do not make further checks fail. So `dref doctor` also reports a loss that they have caused."""
 
 
@@ -26,6 +28,15 @@ def check_setup() -> list[checks.CheckMessage]:
     with suppress(ImproperlyConfigured):  # dref.E001
         for alias in conf.aliases():
             messages += run_check(_check_backend, alias)
+    return messages
+
+
+def check_separation() -> list[checks.CheckMessage]:
+    """Returns errors for the backends that need a `KEY_PREFIX`. A staging site may well have `DEBUG` on."""
+    messages = []
+    with suppress(ImproperlyConfigured):  # dref.E001
+        for alias in filter(conf.lacks_key_prefix, () if conf.is_replaced_in_tests() else conf.aliases()):
+            messages += run_check(backends.get_backend(alias).check_separation)
     return messages
 
 

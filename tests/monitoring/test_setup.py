@@ -111,6 +111,47 @@ class TestRedis:
         assert stopping_migrate() == {}
 
 
+class TestSitesOnOneRedis:
+    URL = f"redis://127.0.0.1:{DEAD_PORT}"
+
+    @pytest.fixture(autouse=True)
+    def _without_waiting(self, monkeypatch):
+        monkeypatch.setattr("dref_django.monitoring.setup_checks.PROBE_TIMEOUT", 0.05)
+
+    @pytest.mark.parametrize("debug", [False, True])
+    @pytest.mark.parametrize(
+        ("cache", "backend"),
+        [
+            ({"LOCATION": f"{URL}/0", "KEY_PREFIX": "staging"}, {"BACKEND": f"{URL}/2"}),
+            ({"LOCATION": f"redis://localhost:{DEAD_PORT}", "KEY_PREFIX": "staging"}, {"BACKEND": f"{URL}/2"}),
+            ({"LOCATION": f"{URL}/0", "KEY_PREFIX": "staging"}, {"BACKEND": "redis", "OPTIONS": {"DB": 2}}),
+            ({"LOCATION": f"{URL}/1"}, {"BACKEND": "redis", "OPTIONS": {"DB": 2}}),
+        ],
+        ids=["URL", "localhost", "borrowed server", "database number"],
+    )
+    def test_that_only_their_caches_tell_apart_need_a_prefix(self, settings, cache, backend, debug):
+        settings.DEBUG, settings.CACHES = debug, {"default": {"BACKEND": REDIS_CACHE, **cache}}
+        settings.DREF_BACKEND = backend
+        assert '"KEY_PREFIX": "dref"' in stopping_migrate()["dref.E029"].hint
+        settings.DREF_BACKEND = {**backend, "KEY_PREFIX": "dref"}
+        assert stopping_migrate() == {}
+
+    @pytest.mark.parametrize(
+        ("cache", "backend"),
+        [
+            ({"LOCATION": f"{URL}/0", "KEY_PREFIX": "staging"}, f"{URL}/2?key_prefix=dref"),
+            ({"LOCATION": "redis://127.0.0.1:2/0", "KEY_PREFIX": "staging"}, f"{URL}/2"),
+            ({"LOCATION": f"{URL}/1"}, f"{URL}/2"),
+            ({"LOCATION": f"{URL}/0"}, {"BACKEND": "redis", "OPTIONS": {"DB": 2}}),
+        ],
+        ids=["prefix in the URL", "another server", "own URL", "plain cache"],
+    )
+    def test_pass_otherwise(self, settings, cache, backend):
+        settings.CACHES = {"default": {"BACKEND": REDIS_CACHE, **cache}}
+        settings.DREF_BACKEND = backend
+        assert stopping_migrate() == {}
+
+
 class TestRaft:
     @pytest.mark.parametrize("options", [{}, {"DATA_DIR": "values"}], ids=["default", "relative"])
     def test_creates_no_store_in_the_release_folder(self, settings, tmp_path, options):

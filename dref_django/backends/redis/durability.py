@@ -6,18 +6,15 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from django.conf import settings
 from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004
-from django.core.exceptions import ImproperlyConfigured
 from redis.exceptions import RedisError
 
-from dref_django.backends.base import Params
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.backends.settings import is_production
 from dref_django.exceptions import DRefError
 
+from .caches import place, redis_caches
 from .exchanges import parse_info
-from .options import Server, read_options
 
 if TYPE_CHECKING:
     from .backend import RedisBackend
@@ -98,15 +95,10 @@ def _error(text: str, hint: str, check_id: str) -> Error:
 
 
 def _shared_with_cache(backend: RedisBackend) -> Iterator[CheckMessage]:
-    caches: dict[str, Server] = {}
-    for alias in settings.CACHES:
-        try:
-            caches[alias] = read_options(Params(options={"CACHE_ALIAS": alias})).server
-        except (ImproperlyConfigured, ValueError):
-            continue  # it is not on Redis, or has problems of its own
+    caches = redis_caches()
     free = min(set(range(1, len(caches) + 2)) - {cache.database for cache in caches.values()})
     for alias, cache in caches.items():
-        if _place(cache) != _place(backend.server):
+        if (place(cache), cache.database) != (place(backend.server), backend.server.database):
             continue
         text = (
             f"The refs of {backend.params.setting} share a database with the cache {alias!r}, "
@@ -123,10 +115,3 @@ def _shared_with_cache(backend: RedisBackend) -> Iterator[CheckMessage]:
         else:
             # docs: a cache uses the same Redis database, and `DEBUG` is on
             yield Warning(text, hint=hint, id="dref.W021")
-
-
-def _place(server: Server) -> object:
-    if server.sentinels:
-        return frozenset(server.sentinels), server.service, server.database
-    host, port = server.address
-    return server.path or ("localhost" if host in ("127.0.0.1", "::1") else host, port), server.database

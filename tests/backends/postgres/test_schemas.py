@@ -7,6 +7,7 @@ from dref_django import Counter
 from dref_django.backends.postgres.channels import PAYLOAD_LIMIT
 from dref_django.core.commands import Notice, Patch, Write
 from dref_django.migrations._layout_2 import CREATE
+from dref_django.monitoring.setup_checks import check_separation
 from tests.backends.postgres.conftest import OP
 from tests.support.kinds import installed
 from tests.support.listening import Listening, until
@@ -81,3 +82,20 @@ async def test_new_name_costs_the_same_however_many_are_watched(backend, monkeyp
         await listening.feed.subscribe(["new"], [])
         await listening.feed.unsubscribe(["n1"], [])
     assert hashed == ["new", "n1"]
+
+
+def test_migrate_stops_if_the_search_path_leads_to_the_tables_of_another_site(database, settings, monkeypatch):
+    def errors(**keys):
+        settings.DREF_BACKEND = {"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "staging"}, **keys}
+        return [each.id for each in check_separation()]
+
+    database.sql("CREATE SCHEMA staging; CREATE TABLE staging.django_migrations ()")
+    alias = {**connections.settings[database.alias], "OPTIONS": {"options": "-c search_path=staging,public"}}
+    monkeypatch.setitem(connections.settings, "staging", alias)
+    try:
+        assert errors() == ["dref.E039"]
+        assert errors(KEY_PREFIX="staging") == []
+        database.sql(f"SET search_path = staging; {CREATE}")
+        assert errors() == []
+    finally:
+        database.sql("DROP SCHEMA staging CASCADE")

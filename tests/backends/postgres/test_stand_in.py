@@ -16,7 +16,7 @@ def production(make_backend):
 
 @pytest.fixture
 def backend(production, make_backend, settings, monkeypatch):
-    """The same store as `production`, in a test run that is still starting."""
+    """The same store as `production`, in a test run without a test database."""
     monkeypatch.setattr(isolation, "run", isolation.Run())
     del settings.DREF_TEST_BACKEND
     params = production.params
@@ -24,33 +24,30 @@ def backend(production, make_backend, settings, monkeypatch):
     return make_backend()
 
 
-def begin_tests():
-    isolation.run.is_pytest = isolation.run.has_usual_setup = True
-
-
 def contents_of(backend):
     with backend.read_contents() as contents:
         return {row.name: row.data for row in contents.rows}
 
 
-async def test_tests_see_the_changes_of_the_start_up_and_make_their_own_in_memory(backend, production):
-    version = production.execute([Write("updated", 1)])[0].version
-    backend.execute([Write("updated", 2, expect=version), Add("sold", 5), Write("default", 1)])
-    await backend.aexecute([Write("default", 9, expect=0)])
-    backend.execute([Acquire("lock", "start-up/1", 10**9)])
-    production.execute([Write("only on the site", 1)])
-    assert "only on the site" in contents_of(backend)
-    begin_tests()
+async def test_run_has_its_values_and_locks_in_memory(backend, production):
+    production.execute([Write("sold", 500), Write("only on the site", 1)])
+    production.execute([Acquire("lock", "site/1", 10**9)])
+    backend.execute([Add("sold", 5)])
     assert (await backend.aexecute([Add("sold", 1)]))[0].data == 6
     assert backend.execute([Acquire("lock", "test/1", 10**9)])[0].status is Status.APPLIED
-    assert contents_of(backend) == {"updated": 2, "sold": 6, "default": 1}
-    assert contents_of(production)["sold"] == 5
+    assert contents_of(backend) == {"sold": 6}
+    assert contents_of(production)["sold"] == 500
+
+
+def test_naming_the_sites_backend_for_the_tests_changes_nothing(production, backend, make_backend, settings):
+    settings.DREF_TEST_BACKEND = settings.DREF_BACKEND
+    make_backend().execute([Write("sold", 1)])
+    assert "sold" not in contents_of(production)
 
 
 async def test_tests_are_not_notified_of_the_sites_changes(backend, production):
     with patch.object(backend, "stand_in", None):
         unfiltered = Listening(backend)
-    begin_tests()
     async with Listening(backend) as listening, unfiltered:
         for each in (listening, unfiltered):
             await each.feed.subscribe(["sold"], [])
@@ -65,8 +62,9 @@ async def test_tests_are_not_notified_of_the_sites_changes(backend, production):
 
 
 def test_joining_warns_only_if_the_values_are_in_memory(backend, caplog):
+    isolation.run.has_ended = True
     backend.joined()
     assert "a rollback will not undo" not in caplog.text
-    begin_tests()
+    isolation.run.has_ended = False
     backend.joined()
     assert "a rollback will not undo" in caplog.text

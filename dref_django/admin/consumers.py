@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from django.contrib import messages
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
@@ -16,7 +16,7 @@ from dref_django.logs.consumers.states import ConsumerState, states
 from dref_django.logs.log import Log
 
 from . import rights
-from .audit import NothingDone, recorded
+from .audit import NothingDone
 from .layout import Layout
 from .logs import EVENTS, asking, log_in, shown
 
@@ -72,12 +72,12 @@ ACTIONS: Final = {
 
 def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
+    if request.method == "POST":
+        return _act(layout, request)
     log = log_in(layout, request)
-    state = next((each for each in states(log) if each.name == request.GET.get("consumer")), None)
+    state = _state_in(request, log)
     if state is None:
         raise Http404(f"the log {log.name!r} has no such consumer")
-    if request.method == "POST":
-        return _act(layout, request, state)
     context = {
         "title": state.label,
         "state": state,
@@ -86,6 +86,10 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
         "aside": _aside(request, state),
     }
     return layout.render("consumer.html", context)
+
+
+def _state_in(request: HttpRequest, log: Log[Any]) -> ConsumerState | None:
+    return next((each for each in states(log) if each.name == request.GET.get("consumer")), None)
 
 
 def _held_up(state: ConsumerState) -> dict[str, Any] | None:
@@ -107,25 +111,33 @@ def _aside(request: HttpRequest, state: ConsumerState) -> list[dict[str, Any]]:
     return [shown(each.event) | {"failure": each.failure} for each in waiting[:EVENTS]]
 
 
-def _act(layout: Layout, request: HttpRequest, state: ConsumerState) -> HttpResponse:
-    action, position = ACTIONS.get(request.POST.get("action", "")), request.POST.get("position", "").strip()
-    if action is None:
+def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
+    button = ACTIONS.get(request.POST.get("action", ""))
+    if button is None:
         raise Http404("there is no such action")
-    rights.demand(rights.may(request, action.permission))
-    back, words = layout.url("consumer", name=state.log.name, consumer=state.name), {"name": state.label}
-    words["position"] = "".join(filter(str.isprintable, position[:60]))
-    if action.question and "sure" not in request.POST:
-        return asking(layout, request, _(action.question) % words, _(action.consequence), back)
+    rights.demand(rights.may(request, button.permission))
+    log_name = request.GET.get("name", "")
+    name = request.GET.get("consumer", "")
+    action = layout.action(name, layout.url("consumer", name=log_name, consumer=name))
     try:
-        with recorded(request, f"consumer {state.label}", action.done % words):
-            if not action.act(state.log, state.name, position, request.user.get_username()):
+        state = _state_in(request, log_in(layout, request))
+    except Http404:  # a log without events is gone with its last consumer
+        state = None
+    if state is None:
+        action.back = layout.url("logs")
+        return action.not_done(_("The consumer %(name)s does not exist. Nothing was done.") % {"name": name})
+    position = request.POST.get("position", "").strip()
+    words = {"name": state.label, "position": "".join(filter(str.isprintable, position[:60]))}
+    if button.question and "sure" not in request.POST:
+        return asking(layout, request, _(button.question) % words, _(button.consequence), action.back)
+    try:
+        with action.recorded(f"consumer {state.label}", button.done % words):
+            if not button.act(state.log, state.name, position, request.user.get_username()):
                 raise NothingDone
     except NothingDone:
-        messages.warning(request, _("This has already been done, or the consumer has moved on. Nothing was done."))
+        return action.not_done(_("This has already been done, or the consumer has moved on. Nothing was done."))
     except (LookupError, ValueError) as error:
-        messages.error(request, _("Nothing was done: %(reason)s") % {"reason": error})
-    else:
-        messages.success(request, _(action.done) % words)
-        if action is ACTIONS["forget"]:
-            back = layout.url("logs")
-    return HttpResponseRedirect(back)
+        return action.not_done(_("Nothing was done: %(reason)s") % {"reason": error}, messages.ERROR)
+    if button is ACTIONS["forget"]:
+        action.back = layout.url("logs")
+    return action.done(_(button.done) % words)

@@ -6,20 +6,20 @@ from typing import Any, Final, cast
 
 from django.contrib import messages
 from django.core import checks
-from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, HttpResponseRedirect
+from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.utils.translation import gettext as _
 
 from dref_django import backends
 from dref_django.backends import Backend
-from dref_django.backends.identity.comparison import accept
-from dref_django.core.partial_work import after_first_change, cause_of, with_message
-from dref_django.exceptions import Conflict, DRefError, Unavailable
+from dref_django.backends.identity.comparison import accept, find_loss
+from dref_django.core.partial_work import after_first_change
+from dref_django.exceptions import Conflict, DRefError
 from dref_django.monitoring.health import Health, State, check_all
 from dref_django.monitoring.ref_fields import settle_owner
 from dref_django.streams.hub import FeedStatus, get_hub
 
 from . import rights
-from .audit import NothingDone, recorded
+from .audit import NothingDone
 from .layout import Layout
 
 RAFT: Final = "raft"
@@ -35,22 +35,23 @@ def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may(request, rights.CHANGE))
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
+    action = layout.action("", layout.url("health"))
+    backend = backends.get_backend(layout.using)
     try:
-        with recorded(request, f"backend {layout.using}", "Accepted another store"):
-            if accept(backends.get_backend(layout.using), request.POST.get("store", "")) is None:
+        find_loss(backend)  # if the backend is down already, nothing is changed
+        with (
+            action.recorded(f"backend {layout.using}", "Accepted another store"),
+            after_first_change("The data loss may have been accepted. Run `manage.py dref accept` to be sure."),
+        ):
+            loss = accept(backend, request.POST.get("store", ""))
+            if loss is None:
                 raise NothingDone
-            with after_first_change("The store was accepted, but its owner database may not be recorded yet."):
-                settle_owner(layout.using)
+            settle_owner(layout.using)
     except NothingDone:
-        messages.info(request, _("There is nothing to accept any more."))
+        return action.not_done(_("There is nothing to accept any more."), messages.INFO)
     except Conflict as error:
-        messages.error(request, str(error))
-    except Unavailable as error:  # accepting takes several requests, so its "Nothing was changed" may be wrong
-        text = f"The data loss may have been accepted. Open the health page to be sure. Cause: {cause_of(error)}"
-        raise with_message(error, text) from error
-    else:
-        messages.success(request, _("The store was accepted."))
-    return HttpResponseRedirect(layout.url("health"))
+        return action.not_done(str(error), messages.ERROR)
+    return action.done(_("The store was accepted."))
 
 
 def _row(each: Health) -> dict[str, Any]:

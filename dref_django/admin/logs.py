@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from django.contrib import messages
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import InvalidName, InvalidValue
@@ -19,8 +18,8 @@ from dref_django.logs.internal import read_numbered
 from dref_django.logs.log import Log, known_log
 
 from . import rights
-from .audit import recorded
 from .layout import Layout
+from .search import Search
 
 LOGS: Final = 25
 EVENTS: Final = 50
@@ -33,16 +32,10 @@ SHOWN: Final = 2000
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
-    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    names = [name for name in catalog.names(prefix, layout.using) if name > after]
-    context = {
-        "title": _("Logs"),
-        "prefix": prefix,
-        "rows": [_row(layout, catalog.log_for(name, layout.using)) for name in names[:LOGS]],
-        "first": layout.url("logs", q=prefix) if after else "",
-        "following": layout.url("logs", q=prefix, after=names[LOGS - 1]) if len(names) > LOGS else "",
-    }
-    return layout.render("logs.html", context)
+    search = Search(request)
+    names = search.page(filter(search.matches, catalog.names(using=layout.using)), str, LOGS)
+    rows = [_row(layout, catalog.log_for(name, layout.using)) for name in names]
+    return layout.render("logs.html", {"title": _("Logs"), "rows": rows, **search.context()})
 
 
 def _row(layout: Layout, log: Log[Any]) -> dict[str, Any]:
@@ -63,10 +56,10 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     It reads only the log pages that it needs, not the whole log.
     """
     rights.demand(rights.may_see_refs(request))
-    log = log_in(layout, request)
     if request.method == "POST":
         rights.demand(rights.may(request, rights.DELETE))
-        return _clear(layout, request, log)
+        return _clear(layout, request)
+    log = log_in(layout, request)
     before = request.GET.get("before", "")
     if before and not (before.isdecimal() and len(before) < 20):
         raise Http404("`before` must be the number of an event")
@@ -88,19 +81,19 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     return layout.render("log.html", context)
 
 
-def _clear(layout: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
+def _clear(layout: Layout, request: HttpRequest) -> HttpResponse:
     if request.POST.get("action") != "clear":
         raise Http404("there is no such action")
-    back = layout.url("log", name=log.name)
+    name = request.GET.get("name", "")
+    action = layout.action(name, layout.url("log", name=name))
+    log = log_in(layout, request)
     if "sure" not in request.POST:
-        question = _("Remove all events of the log %(name)s?") % {"name": log.name}
-        return asking(
-            layout, request, question, _("Readers will see a gap, and consumers will stop at that gap."), back
-        )
-    with recorded(request, f"log {log.name}", "It was cleared."):
+        question = _("Remove all events of the log %(name)s?") % {"name": name}
+        consequence = _("Readers will see a gap, and consumers will stop at that gap.")
+        return asking(layout, request, question, consequence, action.back)
+    with action.recorded(f"log {name}", "It was cleared."):
         log.clear()
-    messages.success(request, _("The log %(name)s was cleared.") % {"name": log.name})
-    return HttpResponseRedirect(back)
+    return action.done(_("The log %(name)s was cleared.") % {"name": name})
 
 
 def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:

@@ -25,6 +25,7 @@ from dref_django.refs.internal import decode_or_fail, has_default, help_text_of,
 from dref_django.rollouts.flag import Flag, flag_for, running_rollout
 
 from . import flags, rights
+from .actions import Action
 from .audit import NothingDone
 from .editor import Sheet
 from .history import SUPERSEDED, changes_of, last_changes
@@ -43,6 +44,7 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     A declared ref that was never set shows its default, and can be set here. Flags have their own kind of admin page.
     """
     name = _permitted_name(layout, request, object_id)
+    action = layout.action(_title(layout, name), layout.url("change", object_id=name))
     ref = _find(layout, name)
     flag = flags.flag_of(name, ref, layout.using)
     is_posted_as_value = "version" in request.POST and "seen" not in request.POST
@@ -52,14 +54,14 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     sheet = None if is_whole else _sheet(layout, name)
     if request.method == "POST":
         rights.demand(rights.may_change(request, layout.entry))
-        if refusal := _refuse_revert(layout, request, name, ref):
-            return refusal
+        if _is_superseded(layout, request, name):
+            return action.not_done(str(SUPERSEDED), messages.ERROR)
         if sheet is None:
             return _change(layout, request, name, ref)
         if sheet.save(request):
-            return HttpResponseRedirect(layout.url("change", object_id=name))
+            return HttpResponseRedirect(action.back)
     if ref is None:
-        raise Http404(f"{catalog.label(name)} has no value")
+        return layout.missing(name)
     return _show(layout, ref, name, sheet=sheet, conflict=sheet is not None and sheet.is_contested)
 
 
@@ -124,7 +126,7 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         "reserved": is_reserved(name),
         "editable": not is_reserved(name) and (ref is None or ref.version == ABSENT or text is not None),
         "entered": _indented(text),
-        "back": layout.url("changelist"),
+        "back": layout.list_url(),
         "here": layout.url("change", object_id=name),
         "as_json": layout.url("change", object_id=name, json=1),
         "removal": layout.url("remove", object_id=name),
@@ -150,64 +152,72 @@ def _seen_version(request: HttpRequest) -> int:
     return int(seen)
 
 
-def _refuse_revert(
-    layout: Layout, request: HttpRequest, name: str, ref: catalog.StoredRef | None
-) -> HttpResponse | None:
-    """Returns the ref's admin page with an error if a requested revert may undo later changes, or else None."""
+def _is_superseded(layout: Layout, request: HttpRequest, name: str) -> bool:
+    """Whether the request asks for a revert that may undo later changes."""
     if "revert" not in request.POST:
-        return None
-    for change in changes_of(name, layout.using):
-        if change["record"].when.isoformat() == request.POST["revert"] and not change["obstacle"]:
-            return None
-    response = _show(layout, ref, name, sheet=_sheet(layout, name), refused=SUPERSEDED)
-    response.status_code = HTTPStatus.CONFLICT
-    return response
+        return False
+    allowed = [change["record"].when.isoformat() for change in changes_of(name, layout.using) if not change["obstacle"]]
+    return request.POST["revert"] not in allowed
 
 
 def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
-    """Handles the POST of a ref's whole new value. Saves it only if the ref still has the version that the user saw."""
+    """Handles the POST of a ref's whole new value. Saves it only if the ref still has the version that the user saw.
+
+    A value that was typed is shown again if it is not saved. A revert has no form to return to.
+    """
+    action = layout.current_action
     entered = request.POST.get("value", "")
     seen = _seen_version(request)
-    is_current = before is not None and before.version == seen and not running_rollout(name, layout.using)
-    current = before.text() if before is not None and is_current else None
-    if before is not None and is_current and with_plain_lines(entered) == _indented(current):
-        return _unchanged(layout, request, name)
+    is_plain = before is not None and not running_rollout(name, layout.using)
+    current = before.text() if before is not None and is_plain else None
+    if before is not None and is_plain and with_plain_lines(entered) == _indented(current):
+        return _unchanged(action)
     try:
         data = catalog.encoded(name, entered, using=layout.using)
         if (declared := known_ref(name, layout.using)) is not None:
             value = decode_or_fail(declared, data)
             if current is not None and catalog.text_of(name, value, using=layout.using) == current:
-                return _unchanged(layout, request, name)
+                return _unchanged(action)
             refuse_other_kind(declared, value)
     except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:
+        if "revert" in request.POST:
+            return action.not_done(_("Nothing was changed. %(error)s") % {"error": error}, messages.ERROR)
         return _show(layout, before, name, entered=entered, version=seen, refused=str(error))
     message = f"Changed from version {seen}" if seen else "Set for the first time"
     try:
-        with layout.changing(name, _title(layout, name), message):
+        with layout.changing(name, action.name, message):
             other = catalog.put(name, data, expect=seen, using=layout.using)
             if other is not None:
                 raise NothingDone
     except NothingDone:
+        if other is not None and other.data == data:  # as after a double click
+            return _unchanged(action)
+        if "revert" in request.POST:
+            return _overtaken(action)
         return _show(layout, other if other and other.version else None, name, entered=entered, conflict=True)
-    messages.success(request, _("The value of %(name)s was changed.") % {"name": _title(layout, name)})
-    return HttpResponseRedirect(layout.url("change", object_id=name))
+    return action.done(_("The value of %(name)s was changed.") % {"name": action.name})
 
 
-def _unchanged(layout: Layout, request: HttpRequest, name: str) -> HttpResponse:
-    messages.info(request, _("Nothing was changed."))
-    return HttpResponseRedirect(layout.url("change", object_id=name))
+def _unchanged(action: Action) -> HttpResponse:
+    return action.not_done(_("Nothing was changed."), messages.INFO)
+
+
+def _overtaken(action: Action) -> HttpResponse:
+    text = _("Somebody else has changed this in the meantime, so your change was not saved.")
+    return action.not_done(text, messages.ERROR)
 
 
 def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     """Deletes a ref's value after confirmation. A reset to a default needs only the change permission."""
     name = _permitted_name(layout, request, object_id)
-    ref = _find(layout, name)
-    resets = _has_default(layout, name)
     title = _title(layout, name)
+    page = layout.url("change", object_id=name)
+    action = layout.action(title, page)
+    resets = _has_default(layout, name)
     is_allowed = rights.may_change(request, layout.entry) if resets else rights.may(request, rights.DELETE)
     rights.demand(is_allowed and not is_reserved(name))
-    page = layout.url("change", object_id=name)
-    after = page if resets else layout.url("changelist")
+    ref = _find(layout, name)
+    after = page if resets else layout.list_url()
     # An undeclared flag is deleted with its rules. Deleting only its value would resume the rollout.
     flag = flag_for(name, layout.using)
     has_rules = (
@@ -216,8 +226,8 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
     if has_rules:
         (ref,) = catalog.find_all([name], using=layout.using)
     if ref is None or (ref.version == ABSENT and not has_rules):
-        messages.info(request, _("Nothing was changed."))
-        return HttpResponseRedirect(after)
+        action.back = after
+        return _unchanged(action)
     if request.method != "POST":
         question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
         sheet = None if layout.is_inspector else _sheet(layout, name)
@@ -226,12 +236,11 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
             pretty = flags.Switch(layout, request, flag, {}).words
         context = {"ref": ref, "pretty": pretty, "resets": resets, "back": page}
         return layout.render("remove.html", {"title": question % {"name": title}, **context})
-    if refusal := _refuse_revert(layout, request, name, ref):
-        return refusal
+    if _is_superseded(layout, request, name):
+        return action.not_done(str(SUPERSEDED), messages.ERROR)
     seen = _seen_version(request)
-    message = "Reset to its default" if resets else "Deleted"
     try:
-        with layout.changing(name, _title(layout, name), message):
+        with layout.changing(name, title, "Reset to its default" if resets else "Deleted", deletes=not resets):
             last_step: AbstractContextManager[None] = nullcontext()
             if has_rules and seen == ref.version:
                 flag.rollout.delete()
@@ -240,11 +249,10 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
                 if not catalog.remove(name, expect=seen, using=layout.using):
                     raise NothingDone
     except NothingDone:
-        messages.error(request, _("Somebody else has changed this in the meantime, so your change was not saved."))
-        return HttpResponseRedirect(page)
-    done = _("%(name)s was reset to its default.") if resets else _("%(name)s was deleted.")
-    messages.success(request, done % {"name": title})
-    return HttpResponseRedirect(after)
+        return _overtaken(action)
+    action.back = after
+    done = _("“%(name)s” was reset to its default.") if resets else _("“%(name)s” was deleted.")
+    return action.done(done % {"name": title})
 
 
 def _pretty(ref: catalog.StoredRef) -> str:

@@ -16,74 +16,77 @@ from dref_django.live.rendering import render
 from dref_django.live.rendering.parts import classes_at
 from dref_django.monitoring import undeclared
 from dref_django.refs import catalog
-from dref_django.refs.declared import known_ref
+from dref_django.refs.declared import declared_names, declared_ref, known_ref
+from dref_django.refs.internal import label_of
 from dref_django.refs.ref import ref_for
 from dref_django.rollouts.flag import ROLLOUTS, running_rollout
 from dref_django.tags.elements import carried
 from dref_django.tags.rights import showing
 
 from . import rights
+from .labels import setting_labels
 from .layout import Layout
+from .search import SCAN_SIZE, Search
 
 PAGE: Final = 50
 SHOWN: Final = 2048
 """The size in bytes of the largest value that the list shows."""
-FOUND: Final = 50
-"""The most declared refs that a search also lists because their name contains the text but does not begin with it."""
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
-    """Shows one page of refs, sorted by name. Reads only the values that it shows."""
+    """Shows one page of refs, sorted by name. Reads only the values that it shows.
+
+    `prefix` chooses a branch of the tree of names. Unlike a search, that is fast however many refs there are.
+    """
     rights.demand(rights.may_see_refs(request))
-    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    if "undeclared" in request.GET:
-        return _undeclared(layout, request, prefix, after)
-    found, following = catalog.page(prefix, after, PAGE, using=layout.using)
-    found = catalog.with_values(found, largest=SHOWN)
-    branches: list[str] = []
-    others: list[str] = []
-    complete = True
-    if not after:
+    search = Search(request)
+    prefix = request.GET.get("prefix", "")
+    only_undeclared = "undeclared" in request.GET
+    found = catalog.with_values(_find(layout, search, prefix, only_undeclared), largest=SHOWN)
+    if only_undeclared and not search.after:
+        flags = undeclared.rolled_out_flags(prefix, using=layout.using)
+        found = [flag for flag in flags if search.matches(flag.label)] + found
+    context = {
+        "title": _("Refs"),
+        "prefix": prefix,
+        "only_undeclared": only_undeclared,
+        "filters": {
+            "all": layout.url("changelist", q=search.text, prefix=prefix),
+            "undeclared": layout.url("changelist", q=search.text, prefix=prefix, undeclared=1),
+        },
+        "by_prefix": layout.url("changelist", prefix=search.text, undeclared="1" if only_undeclared else ""),
+        "crumbs": _crumbs(layout, prefix) if prefix else [],
+        "rows": _rows(layout, request, found),
+        **search.context(),
+    }
+    if not (only_undeclared or search.text or search.after):
         branches, complete = catalog.branches(prefix, using=layout.using)
-        if prefix:
-            others = [name for name in catalog.containing(prefix, using=layout.using) if not name.startswith(prefix)]
-    context = {
-        "title": _("Refs"),
-        "others": [(catalog.label(name), layout.url("change", object_id=name)) for name in others[:FOUND]],
-        "more_others": len(others) > FOUND,
-        "prefix": prefix,
-        "filters": _filters(layout, prefix),
-        "crumbs": _crumbs(layout, prefix),
-        "branches": [(catalog.label(branch[len(prefix) :]), layout.url("changelist", q=branch)) for branch in branches],
-        "more_branches": not complete,
-        "rows": _rows(layout, request, found),
-        "first": layout.url("changelist", q=prefix) if after else "",
-        "following": layout.url("changelist", q=prefix, after=following) if following else "",
-    }
+        context["branches"] = [
+            (catalog.label(branch[len(prefix) :]), layout.url("changelist", prefix=branch)) for branch in branches
+        ]
+        context["more_branches"] = not complete
     return layout.render("refs.html", context)
 
 
-def _undeclared(layout: Layout, request: HttpRequest, prefix: str, after: str) -> HttpResponse:
-    found, following = undeclared.page(prefix, after, PAGE, using=layout.using)
-    found = catalog.with_values(found, largest=SHOWN)
-    if not after:
-        found = undeclared.rolled_out_flags(prefix, using=layout.using) + found
-    context = {
-        "title": _("Refs"),
-        "prefix": prefix,
-        "only_undeclared": True,
-        "filters": _filters(layout, prefix),
-        "rows": _rows(layout, request, found),
+def _find(layout: Layout, search: Search, prefix: str, only_undeclared: bool) -> list[catalog.StoredRef]:
+    using = layout.using
+    labels = _labels(using) if search.text else {}
+    size = SCAN_SIZE if search.text or only_undeclared else PAGE
+
+    def read(after: str) -> tuple[list[catalog.StoredRef], str]:
+        refs, cursor = catalog.page(prefix, after, size, using=using)
+        refs = [ref for ref in refs if search.matches(ref.label, labels.get(ref.name, ""))]
+        return undeclared.among(refs, using=using) if only_undeclared else refs, cursor
+
+    return search.scan(read, lambda ref: ref.name, PAGE)
+
+
+def _labels(using: str) -> dict[str, str]:
+    """Returns the labels of declared refs, by stored name."""
+    refs = {name: declared_ref(name, using) for name in declared_names(using=using)}
+    return setting_labels(using) | {
+        name: label for name, ref in refs.items() if ref is not None and (label := label_of(ref))
     }
-    if after:
-        context["first"] = layout.url("changelist", q=prefix, undeclared=1)
-    if following:
-        context["following"] = layout.url("changelist", q=prefix, undeclared=1, after=following)
-    return layout.render("refs.html", context)
-
-
-def _filters(layout: Layout, prefix: str) -> dict[str, str]:
-    return {"all": layout.url("changelist", q=prefix), "undeclared": layout.url("changelist", q=prefix, undeclared=1)}
 
 
 def _rows(layout: Layout, request: HttpRequest, found: list[catalog.StoredRef]) -> list[dict[str, Any]]:
@@ -106,7 +109,7 @@ def _row(layout: Layout, ref: catalog.StoredRef) -> dict[str, Any]:
         del attributes["name"]  # the template writes it
     return {
         "ref": ref,
-        "url": layout.url("change", object_id=ref.name),
+        "url": layout.url_from_list(ref.name),
         "changed": changed,
         "is_large": is_large,
         "shown": shown,
@@ -132,6 +135,6 @@ def _crumbs(layout: Layout, prefix: str) -> list[tuple[str, str]]:
     crumbs, start = [(_("all"), layout.url("changelist"))], 0
     for place, character in enumerate(prefix, 1):
         if character in catalog.SEPARATORS or place == len(prefix):
-            crumbs.append((catalog.label(prefix[start:place]), layout.url("changelist", q=prefix[:place])))
+            crumbs.append((catalog.label(prefix[start:place]), layout.url("changelist", prefix=prefix[:place])))
             start = place
     return crumbs

@@ -21,6 +21,7 @@ from dref_django.series.spans import DAY, span, spelt
 
 from . import rights
 from .layout import Layout
+from .search import Search
 from .sparkline import Sparkline, line_of
 
 PAGE: Final = 25
@@ -31,16 +32,10 @@ WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
-    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    sizes = [(name, size) for name, size in catalog.sizes(prefix, layout.using).items() if name > after]
-    context = {
-        "title": _("Series"),
-        "prefix": prefix,
-        "rows": [_row(layout, name, size) for name, size in sizes[:PAGE]],
-        "first": layout.url("series", q=prefix) if after else "",
-        "following": layout.url("series", q=prefix, after=sizes[PAGE - 1][0]) if len(sizes) > PAGE else "",
-    }
-    return layout.render("series_list.html", context)
+    search = Search(request)
+    sizes = catalog.sizes(using=layout.using)
+    rows = [_row(layout, name, sizes[name]) for name in search.page(filter(search.matches, sizes), str, PAGE)]
+    return layout.render("series_list.html", {"title": _("Series"), "rows": rows, **search.context()})
 
 
 def _row(layout: Layout, name: str, size: int) -> dict[str, Any]:

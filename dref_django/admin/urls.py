@@ -49,8 +49,11 @@ class RefAdmin(EntryAdmin):
     """Serves all admin pages of dref_django. `Ref` has no table, so none of `ModelAdmin`'s own views are used."""
 
     def get_urls(self) -> list[URLPattern]:
+        from dref_django.core.hooks.view_exemptions import endpoint
+
         def page(route: str, view: str, name: str, entry: type[Ref] = Ref) -> URLPattern:
-            wrapped = self.admin_site.admin_view(self._with_layout(view, entry))
+            # Outside ATOMIC_REQUESTS: a slow backend would keep the transaction open, and SQLite locked.
+            wrapped = endpoint(self.admin_site.admin_view(self._with_layout(view, entry)))
             return path(route, wrapped, name=f"dref_django_{entry._meta.model_name}_{name}")
 
         locks = page("locks/", "locks.listing", "locks")
@@ -86,7 +89,7 @@ class RefAdmin(EntryAdmin):
         return rights.may_see_locks(request)
 
     def _with_layout(self, dotted: str, entry: type[Ref]) -> View:
-        """Imports the admin view named `dotted`, and wraps it so that a DRefError shows an error page.
+        """Imports the admin view named `dotted`, and wraps it so that a DRefError is reported to the user.
 
         The wrapper also passes the view a `Layout`, which builds the admin's URLs and responses. The import happens
         with the URLconf. Not earlier, because every process of a project with the admin loads this module. Not at the

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from dref_django.core.commands import ABSENT
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_ref
@@ -11,16 +9,9 @@ from dref_django.rollouts.flag import flags_of
 
 from .ref_fields import fields_of
 
-SCAN_SIZE: Final = 500
-MAX_SCANS: Final = 20
-"""The maximum number of scans for one page of results. It is needed because most names may belong to model rows."""
 
-
-def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catalog.StoredRef], str]:
-    """Returns up to `limit` stored refs that no code declares, and the next `after`. More may follow an empty list.
-
-    The values of ref fields count as declared.
-    """
+def among(refs: list[catalog.StoredRef], *, using: str) -> list[catalog.StoredRef]:
+    """Returns those of `refs` that no code declares. The values of ref fields count as declared."""
     fields = fields_of(using)
 
     def is_declared(name: str) -> bool:
@@ -28,15 +19,7 @@ def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catal
             return True
         return any(field.pattern.may_name(name) and field.pattern.matches_in_any_namespace(name) for field in fields)
 
-    found: list[catalog.StoredRef] = []
-    for _ in range(MAX_SCANS):
-        refs, after = catalog.page(prefix, after, SCAN_SIZE, using=using)
-        found += [ref for ref in refs if not is_declared(ref.name)]
-        if not after or len(found) >= limit:
-            break
-    if len(found) > limit:
-        after = found[limit - 1].name
-    return found[:limit], after
+    return [ref for ref in refs if not is_declared(ref.name)]
 
 
 def rolled_out_flags(prefix: str, *, using: str) -> list[catalog.StoredRef]:

@@ -111,7 +111,8 @@ def _undeclared_refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.S
     yield from undeclared.rolled_out_flags(prefix, using=using)
     after = ""
     while True:
-        found, after = undeclared.page(prefix, after, PAGE, using=using)
+        found, after = catalog.page(prefix, after, PAGE, using=using)
+        found = undeclared.among(found, using=using)
         if options["values"]:
             found = catalog.with_values(found, largest=sys.maxsize)
         yield from found

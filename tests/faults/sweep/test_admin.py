@@ -49,13 +49,11 @@ def post(sweep, superuser):  # noqa: F811
 
 def error_of(response):
     """Returns what a response tells the user, as an exception, or None for a success."""
-    said = list(messages.get_messages(response.wsgi_request))
-    if response.status_code != HTTPStatus.SERVICE_UNAVAILABLE:
+    assert response.status_code == HTTPStatus.FOUND
+    failures = [str(each) for each in messages.get_messages(response.wsgi_request) if each.level == messages.ERROR]
+    if not failures:
         return None
-    trouble = response.context_data["trouble"]
-    if any(message.level == messages.SUCCESS for message in said):
-        assert "Nothing was changed" not in trouble
-        return None
+    (trouble,) = failures
     if "Nothing was changed" in trouble:
         return Unavailable(trouble)
     return OutcomeUnknown(trouble)

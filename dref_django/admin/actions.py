@@ -1,0 +1,98 @@
+"""Ends each POST to the admin's pages with a redirect and one message, which is true also after a backend's error."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, cast
+
+from django.contrib import messages
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.utils.translation import gettext as _
+
+from dref_django.core.addresses import full_path
+from dref_django.core.partial_work import cause_of
+from dref_django.exceptions import OutcomeUnknown
+
+from . import audit, rights
+
+
+class Action:
+    """What one POST does. `name` is the thing that it changes, as the user knows it; `back` is where it redirects."""
+
+    def __init__(self, request: HttpRequest) -> None:
+        self.name = ""
+        self.back = full_path(request)
+        self.so_far: list[str] = []
+        """The sentences that report the finished steps of an action that has several."""
+        self._request = request
+        self._started = 0
+        self._finished = 0
+
+    @contextmanager
+    def recorded(self, what: str, message: str, **options: Any) -> Iterator[None]:
+        """Wraps a `with` block that makes one change, and writes it to the admin's log. See `audit.recorded`."""
+        self._started += 1
+        with audit.recorded(self._request, what, message, **options):
+            yield
+        self._finished += 1
+
+    def done(self, text: str) -> HttpResponse:
+        """Reports a change."""
+        if text not in self._unread():
+            self._say(messages.SUCCESS, text)
+        return HttpResponseRedirect(self.back)
+
+    def not_done(self, text: str, level: int = messages.WARNING) -> HttpResponse:
+        """Reports why nothing was changed. After a double click, the message of the first click is the only one."""
+        if not self._unread():
+            self._say(level, text)
+        return HttpResponseRedirect(self.back)
+
+    def failed(self, error: Exception) -> HttpResponse:
+        """Reports an error that the view has raised, and says whether anything was changed before it."""
+        audit.logger.error("dref: the admin's action at %s failed: %s", self._request.path, error)
+        if isinstance(error, OutcomeUnknown) and self._finished:
+            text = _("Your other changes may or may not have been saved.")
+        elif isinstance(error, OutcomeUnknown):
+            text = _("Your change may or may not have been saved. Check before you repeat it.")
+        elif not self._finished:
+            text = _("Nothing was changed. Try again, or contact the site's administrator.")
+        elif self._finished < self._started:
+            text = _("Your other changes were not saved.")
+        else:  # only a read after the change has failed
+            return self.done(" ".join(self.so_far) or self._named(_("Your change was saved.")))
+        text = " ".join([*self.so_far, text])
+        if rights.may_see_refs(self._request):  # errors name hosts and stored names
+            text = f"{text} {readable(error)}"
+        self._say(messages.ERROR, self._named(text))
+        return HttpResponseRedirect(self.back)
+
+    def _named(self, text: str) -> str:
+        if not self.name:
+            return text
+        return _("“%(name)s”: %(message)s") % {"name": self.name, "message": text}
+
+    def _say(self, level: int, text: str) -> None:
+        messages.add_message(self._request, level, text, extra_tags=self._tag())
+
+    def _unread(self) -> list[str]:
+        """Returns the messages of success that the same form has left, and that no page has shown yet."""
+        storage = cast("Any", messages.get_messages(self._request))
+        tag = self._tag()
+        found = [each.message for each in storage if each.level == messages.SUCCESS and each.extra_tags == tag]
+        storage.used = False
+        return found
+
+    def _tag(self) -> str:
+        """Returns a mark that is the same for two submissions of one form with the same input."""
+        sent = f"{self._request.get_full_path()} {self._request.POST.urlencode()}"
+        return f"dref-{hashlib.sha256(sent.encode()).hexdigest()[:8]}"
+
+
+def readable(error: Exception) -> str:
+    """Returns an error's cause, without the stored names of our own records."""
+    cause = re.sub(r"^'dref\..*?: the ", "The ", cause_of(error))
+    return cause.replace(r"\x1f", "/")

@@ -1,0 +1,75 @@
+"""The search and the paging of the admin's lists."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeVar
+
+from django.http import HttpRequest
+
+from dref_django.core.addresses import full_path
+from dref_django.core.clock import clock
+
+T = TypeVar("T")
+
+SCAN_SIZE: Final = 1000
+"""How many stored names a search should read at a time."""
+SCAN_TIME: Final = 3.0
+"""The seconds after which a search reads no further names, and offers a link that continues it."""
+
+
+class Search:
+    """What a request for a list asks for: the text to find, and the name after which its page begins."""
+
+    def __init__(self, request: HttpRequest) -> None:
+        self.text = request.GET.get("q", "").strip()
+        self.after = request.GET.get("after", "")
+        self.stopped_early = False
+        self._request = request
+        self._folded = self.text.casefold()
+        self._end = ""
+
+    def matches(self, *texts: object) -> bool:
+        """Whether one of `texts`, such as a name and a label, contains the search text in any letter case."""
+        return any(self._folded in str(text).casefold() for text in texts)
+
+    def page(self, found: Iterable[T], name: Callable[[T], str], limit: int) -> list[T]:
+        """Returns the requested page of a complete list of matches, sorted by `name`."""
+        rest = sorted((each for each in found if name(each) > self.after), key=name)
+        return self.scan(lambda after: (rest, ""), name, limit)
+
+    def scan(self, read: Callable[[str], tuple[Sequence[T], str]], name: Callable[[T], str], limit: int) -> list[T]:
+        """Returns the requested page of a list that may be too long to read whole. It stops after `SCAN_TIME`.
+
+        `read(cursor)` examines the next names, and returns the matches and the next cursor, or "" at the end.
+        `name` returns the cursor that continues after a match.
+        """
+        deadline = clock() + SCAN_TIME
+        found: list[T] = []
+        cursor = self.after
+        while True:
+            matches, cursor = read(cursor)
+            found += matches
+            if not cursor or len(found) >= limit:
+                break
+            if clock() >= deadline:
+                self.stopped_early = True
+                break
+        self._end = name(found[limit - 1]) if len(found) > limit else cursor
+        return found[:limit]
+
+    def context(self) -> dict[str, Any]:
+        """Returns what the templates need for the links to the first and the next page."""
+        return {
+            "first": self._url("") if self.after else "",
+            "following": self._url(self._end) if self._end else "",
+            "stopped_early": self.stopped_early,
+        }
+
+    def _url(self, after: str) -> str:
+        query = self._request.GET.copy()
+        query.pop("after", None)
+        if after:
+            query["after"] = after
+        path = full_path(self._request).partition("?")[0]
+        return f"{path}?{query.urlencode()}" if query else path

@@ -10,6 +10,7 @@ from django.core.checks import CheckMessage, Error
 from django.core.exceptions import ImproperlyConfigured
 
 from dref_django.backends import settings as conf
+from dref_django.exceptions import DRefError
 
 from .inspection import rows_of
 
@@ -29,7 +30,7 @@ def check(backend: PostgresBackend) -> list[CheckMessage]:
         return []  # each tenant has a `django_migrations`
     try:
         ((schema,),) = rows_of(backend, _OTHER_SCHEMA)
-    except (psycopg.Error, ImproperlyConfigured):
+    except (psycopg.Error, ImproperlyConfigured, DRefError):  # other checks report these
         return []
     if schema is None:
         return []

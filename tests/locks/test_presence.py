@@ -51,7 +51,7 @@ def until(room: Presence, members: Sequence[str]) -> None:
 
 def entries(backend: Backend) -> int:
     (reply,) = backend.execute([Scan(GROUP + "\x1f")])
-    return len(reply.page)
+    return sum(row.left is None for row in reply.page)  # the others expire
 
 
 class TestMembers:

@@ -18,6 +18,9 @@ const NEEDS_SOCKET = "prefixes, logs, joining rooms and changing refs need a web
 
 let notBefore = 0; // from Retry-After, as performance.now(). It also binds the next connection
 
+/** dref-presence.js replaces these, so that polls renew the page's visits. */
+export const visits = { due: () => undefined, confirm() {} };
+
 /**
  * Behaves like a WebSocket. `page` has:
  *   wanted()          the names, tickets and rights to watch, and the positions that the page holds
@@ -118,23 +121,10 @@ export class Polls {
   }
 
   async request() {
-    const id = crypto.getRandomValues(new BigUint64Array(1))[0].toString(36);
-    const text = JSON.stringify({ id, ...this.question() });
-    // A GET where it fits: after a POST, database routers send the visitor to the primary.
-    const isGet = text.length <= IN_HEADER && /^[ -~]*$/.test(text);
-    // Service workers ignore no-store, so the URL is unique. fetch() rejects a relative URL on a page with a password.
-    const response = await fetch(`${location.origin}${this.url}?dref=${id}`, {
-      ...(!isGet && { method: "POST", body: text }),
-      headers: { ...HEADERS, ...(isGet ? { "DRef-Poll": text } : { "Content-Type": "application/json" }) },
-      cache: "no-store",
-      redirect: "manual",
-      signal: AbortSignal.timeout(TIMEOUT),
-    });
-    notBefore = performance.now() + retryAfter(response);
-    if (response.type === "opaqueredirect") throw new Error("the server answered with a redirect");
-    if (!response.ok) throw new Error(`status ${response.status}: ${(await response.text()).slice(0, 200)}`);
-    const answer = await response.json();
-    if (answer.id !== id) throw new Error("the response came from a cache, such as a service worker's");
+    const question = this.question();
+    const due = visits.due(!question.pass, this.keys);
+    const answer = await request(this.url, { ...question, visits: due });
+    if (due && !answer.renew) visits.confirm(due, answer.visits);
     return answer;
   }
 
@@ -214,6 +204,34 @@ export class Polls {
     removeEventListener("online", this);
   }
 }
+
+export const randomId = () => crypto.getRandomValues(new BigUint64Array(1))[0].toString(36);
+
+/** Sends one poll, and returns the answer. With `keepalive` it is sent even if the page closes. */
+export async function request(url, question, keepalive = false) {
+  const id = randomId();
+  const text = JSON.stringify({ id, ...question });
+  // A GET where it fits: after a POST, database routers send the visitor to the primary.
+  const isGet = text.length <= IN_HEADER && /^[ -~]*$/.test(text);
+  // Service workers ignore no-store, so the URL is unique. fetch() rejects a relative URL on a page with a password.
+  const response = await fetch(`${location.origin}${url}?dref=${id}`, {
+    ...(!isGet && { method: "POST", body: text }),
+    headers: { ...HEADERS, ...(isGet ? { "DRef-Poll": text } : { "Content-Type": "application/json" }) },
+    keepalive,
+    cache: "no-store",
+    redirect: "manual",
+    signal: AbortSignal.timeout(TIMEOUT),
+  });
+  notBefore = performance.now() + retryAfter(response);
+  if (response.type === "opaqueredirect") throw new Error("the server answered with a redirect");
+  if (!response.ok) throw new Error(`status ${response.status}: ${(await response.text()).slice(0, 200)}`);
+  const answer = await response.json();
+  if (answer.id !== id) throw new Error("the response came from a cache, such as a service worker's");
+  return answer;
+}
+
+/** Milliseconds to wait because the server has said so. */
+export const heldBack = () => notBefore - performance.now();
 
 /** Milliseconds. The header has seconds or a date. */
 function retryAfter({ headers }) {

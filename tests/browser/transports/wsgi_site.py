@@ -4,6 +4,7 @@ import json
 import os
 import sys
 from functools import partial
+from pathlib import Path
 
 from django.conf import settings
 
@@ -15,6 +16,9 @@ BODIES = {
     "rows": """<p id="name">{% dref group.name|upper %}</p>
         <p id="list">{% dref_block changed %}{{ group.name }}{% enddref_block %}</p>""",
     "cell": '<p id="cell">{% dref_block group.name %}{{ group.name }}{% enddref_block %}</p>',
+    "presence": """{% dref_presence group id="names" %} {% dref_presence group count=True id="count" %}
+        {% dref_block visits %}{{ visits }}
+        {% dref_presence group template="member.html" id="own" %}{% enddref_block %}""",
     "counting": "{% dref_block visits %}<p>{{ count }}</p>{% enddref_block %}",
 }
 BODIES["everything"] = (
@@ -45,7 +49,7 @@ def set_up():
         "SECRET_KEY": "only-for-tests",
         "INSTALLED_APPS": [*(f"django.contrib.{app}" for app in CONTRIB), "dref_django"],
         "MIDDLEWARE": MIDDLEWARE,
-        "TEMPLATES": TEMPLATES,
+        "TEMPLATES": [{**TEMPLATES[0], "DIRS": [Path(__file__).parent]}],
         "ROOT_URLCONF": __name__,
         "STATIC_URL": "static/",
     }
@@ -83,7 +87,8 @@ def add_views():
         return HttpResponse()
 
     def sign_in(request):
-        auth.login(request, User.objects.get_or_create(username="ann", is_staff=True, is_superuser=True)[0])
+        name = request.GET.get("name", "ann")
+        auth.login(request, User.objects.get_or_create(username=name, is_staff=True, is_superuser=True)[0])
         return HttpResponse()
 
     def service_worker(request):

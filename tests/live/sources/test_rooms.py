@@ -175,7 +175,7 @@ async def test_other_user_is_another_member(limits: Any) -> None:
 async def test_join_that_fails_is_an_error_and_the_page_is_not_there(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def away(self: Presence, member: str, info: Any) -> None:
+    async def away(self: Presence, member: str, info: Any, **options: Any) -> None:
         raise Unavailable("the server is away")
 
     async with Client() as client:

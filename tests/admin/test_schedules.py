@@ -68,7 +68,6 @@ def test_pauses_and_resumes_with_a_trace(client_of: ClientOf) -> None:
     client = client_of("changer")
     assert "billing was paused." in press(client, "billing", "pause")
     assert "is already paused" in press(client, "billing", "pause")
-    assert "is paused or already about to run" in press(client, "billing", "run")
     assert "paused by changer" in text_of(client.get(PAGE))
     assert "billing was resumed." in press(client, "billing", "resume")
     entries = LogEntry.objects.order_by("pk")

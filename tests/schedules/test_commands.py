@@ -44,6 +44,11 @@ def test_list_pause_resume_and_run() -> None:
     (record,) = dref("schedules", "--json").records
     assert (record["name"], record["next"], record["last"]) == ("billing", None, None)
     assert record["paused_by"]
+    assert dref("schedules", "--run", "billing").code == 0
+    assert "A run of billing is queued, requested by" in dref("schedules").err
+    assert len(dref("schedules", "--json").records[0]["queued"]) == 1
+    assert dref("schedules", "--pause", "billing").code == 0
+    assert dref("schedules", "--json").records[0]["queued"] == []
     assert dref("schedules", "--resume", "billing").code == 0
     assert dref("schedules", "--run", "billing").code == 0
     unknown = dref("schedules", "--run", "biling")

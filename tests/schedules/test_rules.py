@@ -18,6 +18,7 @@ from dref_django.schedules.rules import (
     is_late,
     keep_pause,
     pause,
+    request_run,
     resume,
     wake_at,
 )
@@ -234,3 +235,41 @@ PAUSED_BY_AN_OLDER_RELEASE = replace(ANEW, paused_by="ann")
 )
 def test_pause_is_restored_only_if_the_backend_has_lost_it(before, found, restored):
     assert keep_pause(before, found) == restored
+
+
+class TestRequestsAndPauses:
+    def test_run_requested_during_a_pause_starts_alone(self) -> None:
+        world = ScheduleWorld(missed="all")
+        world.state = request_run(pause(world.state, "ann"), "bob", START + 5 * MINUTE)
+        assert request_run(world.state, "bob", START + 6 * MINUTE) is None
+        assert not is_late(world.schedule, world.state, START + 999 * MINUTE)
+        assert world.work_off(START + 9 * MINUTE) == [START + 5 * MINUTE]
+        assert world.state.paused_by == "ann"
+
+    @pytest.mark.parametrize("paused_by", ["", "eve"])
+    def test_pause_cancels_a_requested_run(self, paused_by: str) -> None:
+        world = ScheduleWorld()
+        requested = request_run(replace(world.state, paused_by=paused_by), "bob", START)
+        world.state = resume(pause(requested, "ann"), START)
+        assert world.work_off(START) == []
+
+    def test_pause_keeps_a_retry_for_later(self) -> None:
+        world = ScheduleWorld()
+        world.state = pause(replace(world.state, requests=(RunRequest(START, "bob", attempt=2),)), "ann")
+        assert world.work_off(START) == []
+        world.state = resume(world.state, START)
+        assert world.work_off(START) == [START]
+
+    def test_request_that_an_earlier_release_left_in_a_pause_starts_only_on_demand(self) -> None:
+        world = ScheduleWorld()
+        world.state = replace(world.state, paused_by="ann", requests=(RunRequest(START, "bob"),))
+        assert world.work_off(START + MINUTE) == []
+        world.state = request_run(world.state, "ann", START + MINUTE)
+        assert world.work_off(START + MINUTE) == [START]
+
+    def test_run_that_is_given_back_during_a_pause_still_starts(self) -> None:
+        world = ScheduleWorld()
+        world.state = request_run(pause(world.state, "ann"), "bob", START)
+        run = world.claim(START)
+        world.state = give_back(world.state, run)
+        assert world.work_off(START) == [START]

@@ -174,12 +174,13 @@ def test_run_now_pause_and_resume(any_backend: Backend) -> None:
         wait_until(lambda: len(ran) == 1, "the run", PATIENCE)
         assert records.pause("yearly", "ann")
         assert not records.pause("yearly", "bob")
-        assert not records.run_now("yearly", "ann")
-        assert records.statuses()[0].next is None
+        assert records.run_now("yearly", "eve")
+        wait_until(lambda: len(ran) == 2, "the run during the pause", PATIENCE)
+        assert (records.statuses()[0].next, records.statuses()[0].state.paused_by) == (None, "ann")
         assert records.resume("yearly", "ann")
         assert records.run_now("yearly", "bob")
-        wait_until(lambda: len(ran) == 2, "the second run", PATIENCE)
-    assert [run.actor for run in records.statuses()[0].state.runs] == ["ann", "bob"]
+        wait_until(lambda: len(ran) == 3, "the third run", PATIENCE)
+    assert [run.actor for run in records.statuses()[0].state.runs] == ["ann", "eve", "bob"]
     with pytest.raises(LookupError):
         records.pause("unknown", "ann")
 

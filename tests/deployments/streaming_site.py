@@ -80,7 +80,7 @@ async def ametered(request):
 def state(request):
     counted = quota.tokens_of(user_of(request)).get()
     produced = TOKENS * (FOLDER / request.GET["user"]).stat().st_size
-    permits = sum(info.held for info in locks(kind="semaphore"))
+    permits = sum(len(info.holders) for info in locks(kind="semaphore"))
     return JsonResponse({"counted": counted, "produced": produced, "permits": permits})
 
 

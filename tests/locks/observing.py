@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import cast
 
+from dref_django import backends
+from dref_django.backends.flows import pages
+from dref_django.core.commands import ScanLeases
 from dref_django.locks.handle import LockHandle
 from dref_django.locks.inspection import lock_info
 from dref_django.locks.scope import LockHandles
@@ -14,6 +17,11 @@ from tests.support.processes import wait_until
 def is_free(name: str) -> bool:
     found = lock_info(name)
     return found is None or not (found.held or found.waiters)
+
+
+def has_no_leases() -> bool:
+    """Whether no lease is held or awaited, not even one that `locks()` hides."""
+    return not any(pages(backends.get_backend(), ScanLeases()))
 
 
 def together(held: LockHandle) -> LockHandles:

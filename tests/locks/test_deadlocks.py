@@ -7,7 +7,7 @@ from django.db import connections, transaction
 
 from dref_django import LockTimeout, ReadWriteLock, lock
 from dref_django.core.commands import Inspect
-from dref_django.locks.inspection import locks
+from tests.locks.observing import has_no_leases
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
@@ -52,7 +52,7 @@ def test_who_would_time_out_first_gives_up(in_thread, way, names):
     assert isinstance(victim, LockTimeout)
     assert all(word in str(victim) for word in ("Deadlock", *(f"'lock:{name}'" for name in names)))
     assert set(others) == {"done"}
-    wait_until(lambda: not list(locks(kind="")), "locks and notes to be gone", PATIENCE)
+    wait_until(has_no_leases, "locks and notes to be gone", PATIENCE)
 
 
 @pytest.mark.parametrize("kind", ["memory"])

@@ -10,8 +10,8 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections, transaction
 
 from dref_django import LockLost, LockTimeout, ReadWriteLock, Semaphore, lock
-from dref_django.locks.inspection import locks
 from dref_django.locks.unbounded_waits import EndlessWait
+from tests.locks.observing import has_no_leases
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -70,7 +70,7 @@ class TestNeverEnds:
     def test_nested_block(self, first, second):
         with first(), pytest.raises(LockTimeout, match=OWN_LOCK):
             enter(second(timeout=None))
-        wait_until(lambda: not list(locks(kind="")), "no lease to be left", PATIENCE)
+        wait_until(has_no_leases, "no lease to be left", PATIENCE)
 
     @in_memory
     @rivals

@@ -157,7 +157,7 @@ class TestSemaphore:
             with pytest.raises(LockTimeout):
                 pool.acquire(timeout)
         assert not waiters(any_backend, "semaphore:pool\x1f0")
-        assert lock_info("pool", kind="semaphore") is None
+        assert lock_info("pool", kind="semaphore").waiting == ()
         for one in held:
             pool.release(one)
 

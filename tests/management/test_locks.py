@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dref_django import Election, LockLost, lock
+from dref_django import Election, LockLost, Semaphore, lock
 from tests.management.conftest import dref
-from tests.support.patience import FOR_EVER
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.usefixtures("any_backend")
 
@@ -69,3 +71,26 @@ def test_internal_locks_are_listed_only_on_request() -> None:
         assert "dref.fields.mirror" in dref("locks", "dref.").out
         assert "dref.fields.mirror" in dref("locks", "--all").out
         assert "dref.fields.mirror" in dref("locks", "--json").out
+
+
+def test_semaphore_is_listed_once_with_its_holders_and_waiter_and_one_permit_is_broken() -> None:
+    pdf = Semaphore("pdf", permits=2, timeout=PATIENCE)
+
+    def render() -> None:
+        with pdf:
+            pass
+
+    kept, broken = pdf.acquire(), pdf.acquire()
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(render)
+        wait_until(lambda: "(waiting)" in dref("locks", "--kind", "semaphore").out, "the waiter", PATIENCE)
+        table = dref("locks", "--kind", "semaphore").out
+        (record,) = dref("locks", "--kind", "semaphore", "--json").records
+        unclear = dref("break", "pdf", "--kind", "semaphore")
+        assert dref("break", "pdf", "--kind", "semaphore", "--token", str(broken.token)).code == 0
+        waiting.result(PATIENCE)
+    pdf.release(kept)
+    assert (table.count("pdf"), table.count(f"pid {os.getpid()}")) == (1, 3)
+    assert [holder["token"] for holder in record["holders"]] == [kept.token, broken.token]
+    assert [waiter["function"].rpartition(".")[2] for waiter in record["waiting"]] == ["render"]
+    assert (unclear.code, "Choose one by its token" in unclear.err) == (2, True)

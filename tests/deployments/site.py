@@ -129,7 +129,7 @@ def settle(request: HttpRequest) -> JsonResponse:
     """Begins what only an orderly stop ends well: a sale in a series, a term, a presence, a scheduled job."""
     revenue.add(20)
     election.campaign(timeout=0)
-    room.join("worker")
+    room.join("worker", outlive_request=True)
     schedule(every=1)(job)
     start_schedules(stop_within=PATIENCE)
     return answer()

@@ -1,4 +1,4 @@
-"""The admin's pages that list locks and elections with their holders, and break them."""
+"""The admin's pages that list locks and elections with their holders and waiters, and break them."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ from datetime import timedelta
 from typing import Any, Final
 
 from django.contrib import messages
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from dref_django.core.names import RESERVED
 from dref_django.exceptions import InvalidName
 from dref_django.locks import inspection
-from dref_django.locks.inspection import LockInfo
+from dref_django.locks.inspection import Holder, LockInfo, Waiter
+from dref_django.locks.lease_view import lock_of
 from dref_django.refs.catalog import label
 
 from . import rights
-from .audit import NothingDone, recorded
 from .layout import Layout
+from .search import SCAN_SIZE, Search
 
 PAGE: Final = 100
 ELECTION: Final = "election"
@@ -36,68 +37,104 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     kind = request.GET.get("kind", KINDS[0])
     if kind not in KINDS:
         raise Http404(f"there is no kind of lock {kind!r}")
-    return _listing(layout, request, kind, "locks", "locks.html", _("Locks"))
+    return _listing(layout, request, kind, "locks.html", _("Locks"))
 
 
 def elections(layout: Layout, request: HttpRequest) -> HttpResponse:
-    return _listing(layout, request, ELECTION, "elections", "elections.html", _("Elections"))
+    return _listing(layout, request, ELECTION, "elections.html", _("Elections"))
 
 
-def _listing(layout: Layout, request: HttpRequest, kind: str, page: str, template: str, title: str) -> HttpResponse:
+def _listing(layout: Layout, request: HttpRequest, kind: str, template: str, title: str) -> HttpResponse:
     rights.demand(rights.may_see_locks(request))
-    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=layout.using)
-    shown = [info for info in found if not inspection.is_hidden(info, prefix)]
-    query: dict[str, Any] = {"q": prefix}
-    if page == "locks" and kind != KINDS[0]:
-        query["kind"] = kind
+    search = Search(request)
+    hidden: list[LockInfo] = []
+
+    def read(after: str) -> tuple[list[LockInfo], str]:
+        found, after = inspection.scan_locks(after, SCAN_SIZE, kind=kind, using=layout.using)
+        shown: list[LockInfo] = []
+        for info in found:
+            if search.matches(label(info.name)):
+                is_hidden = inspection.is_hidden(info, search.text.casefold())
+                (hidden if is_hidden else shown).append(info)
+        return shown, after
+
+    rows = [_row(layout, info, search.text) for info in search.scan(read, inspection.cursor_after, PAGE)]
     context = {
         "title": title,
-        "prefix": prefix,
         "kind": kind,
-        "kinds": [(each, text, layout.url("locks", kind=each)) for each, text in TITLES.items()],
-        "rows": [_row(layout, info) for info in shown],
-        "first": layout.url(page, **query) if after else "",
-        "following": layout.url(page, **query, after=following) if following else "",
+        "kinds": [(each, text, _list_url(layout, each, search.text)) for each, text in TITLES.items()],
+        "rows": rows,
+        "internal": _list_url(layout, kind, RESERVED) if hidden else "",
+        **search.context(),
     }
-    if len(shown) < len(found):
-        context["internal"] = layout.url(page, **query | {"q": RESERVED})
     return layout.render(template, context)
 
 
-def _row(layout: Layout, info: LockInfo) -> dict[str, Any]:
-    breaking = layout.url("break", kind=info.kind, name=info.name, token=info.token) if info.held else ""
-    held_for = timedelta(seconds=round(info.held_for))
-    return {"info": info, "label": label(info.name), "break": breaking, "held_for": held_for}
+def _list_url(layout: Layout, kind: str, query: str) -> str:
+    if kind == ELECTION:
+        return layout.url("elections", q=query)
+    return layout.url("locks", kind="" if kind == KINDS[0] else kind, q=query)
+
+
+def _row(layout: Layout, info: LockInfo, query: str) -> dict[str, Any]:
+    """Returns what the list shows of one lock. It has a line for each holder (or nobody) and each waiter."""
+    lines = []
+    for caller in (*info.holders, *info.waiting):
+        line = _line(caller)
+        if isinstance(caller, Holder):
+            line["break"] = layout.url("break", kind=info.kind, name=caller.name, token=caller.token, q=query)
+        elif caller.token:
+            line["break"] = layout.url("break", kind=info.kind, name=info.name, token=caller.token, waiter=1, q=query)
+        lines.append(line)
+    if not info.holders:
+        lines.insert(0, {})
+    return {"info": info, "label": label(info.name), "lines": lines}
+
+
+def _line(caller: Holder | Waiter) -> dict[str, Any]:
+    seconds = caller.held_for if isinstance(caller, Holder) else caller.waiting_for
+    time = "" if seconds is None else str(timedelta(seconds=round(seconds)))
+    return {"caller": caller, "is_waiter": isinstance(caller, Waiter), "time": time}
 
 
 def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
-    """Asks for confirmation, then breaks the lock only if it still has the holder that the user saw."""
+    """Asks for confirmation, then breaks the lease only if it still has the holder or waiter that the user saw."""
     rights.demand(rights.may(request, rights.BREAK))
     kind, name, token = _named(request)
-    page = "elections" if kind == ELECTION else "locks"
-    back = layout.url(page, kind="" if kind in (KINDS[0], ELECTION) else kind)
+    what = label(lock_of(f"{kind}:{name}")).replace(":", " ", 1)
+    action = layout.action(what, _list_url(layout, kind, request.GET.get("q", "")))
     try:
         info = inspection.lock_info(name, kind=kind, using=layout.using)
     except InvalidName as error:
         raise Http404(str(error)) from error
-    what = f"{kind} {label(name)}"
-    if info is None or not info.held or info.token != token:
+    caller = None if info is None else _caller(info, name, token, is_waiter="waiter" in request.GET)
+    if info is None or caller is None:
         text = _("%(what)s is no longer held with token %(token)s; nothing was done.")
-        messages.warning(request, text % {"what": what, "token": token})
-        return HttpResponseRedirect(back)
+        if "waiter" in request.GET:
+            text = _("That waiter no longer blocks %(what)s; nothing was done.")
+        return action.not_done(text % {"what": what, "token": token}, messages.INFO)
+    if isinstance(caller, Waiter):
+        title = _("Remove a waiter from %(what)s?")
+        trace = "Removal of the waiter"
+        done = _("The queue of %(what)s is no longer blocked by %(who)s.")
+    else:
+        title = _("Take %(what)s from its holder?")
+        trace = "Break of the lease of"
+        done = _("%(what)s was taken from %(who)s.")
     if request.method != "POST":
-        title = _("Take %(what)s from its holder?") % {"what": what}
-        return layout.render("break.html", {"title": title, "what": what, "back": back, **_row(layout, info)})
-    try:
-        with recorded(request, what, f"Taken from {info.host} pid {info.pid} (token {token})"):
-            if not inspection.break_lock(name, token=token, kind=kind, using=layout.using):
-                raise NothingDone
-        text = _("%(what)s was taken from %(host)s pid %(pid)s.")
-        messages.success(request, text % {"what": what, "host": info.host, "pid": info.pid})
-    except NothingDone:
-        messages.warning(request, _("%(what)s has already been released; nothing was done.") % {"what": what})
-    return HttpResponseRedirect(back)
+        context = {"title": title % {"what": what}, "info": info, "back": action.back, **_line(caller)}
+        return layout.render("break.html", context)
+    who = _("an unknown process") if caller.pid is None else f"{caller.host} pid {caller.pid}"
+    with action.recorded(what, f"{trace} {who} (token {token})"):
+        # The backend's answer can't tell a lease that has just ended from one that a first, unanswered try has broken.
+        inspection.break_lease(name, token=token, kind=kind, using=layout.using)
+    return action.done(done % {"what": what, "who": who})
+
+
+def _caller(info: LockInfo, name: str, token: int, *, is_waiter: bool) -> Holder | Waiter | None:
+    if is_waiter:
+        return next((waiter for waiter in info.waiting if (info.name, waiter.token) == (name, token)), None)
+    return next((holder for holder in info.holders if (holder.name, holder.token) == (name, token)), None)
 
 
 def _named(request: HttpRequest) -> tuple[str, str, int]:

@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from dref_django import backends
-from dref_django.core.commands import Row, Scan
+from dref_django.core.commands import Scan
 from dref_django.core.cursors import skip_to
 from dref_django.core.names import GROUP_SEPARATOR, grouped
 from dref_django.locks.presence import Presence
@@ -17,6 +17,7 @@ from dref_django.locks.presence_publisher import GROUP
 
 from . import rights
 from .layout import Layout
+from .search import SCAN_SIZE, Search
 
 PAGE: Final = 25
 """The number of rooms on one admin page. Showing the page reads the members of each room."""
@@ -27,33 +28,23 @@ _LAST: Final = "\U0010ffff"
 
 def presence(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
-    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    rooms, more = _rooms(prefix, after, layout.using)
-    context = {
-        "title": _("Presence"),
-        "prefix": prefix,
-        "rows": [row for room in rooms if (row := _row(room, layout.using))["count"]],
-        "first": layout.url("presence", q=prefix) if after else "",
-        "following": layout.url("presence", q=prefix, after=rooms[-1]) if more else "",
-    }
-    return layout.render("presence.html", context)
+    search = Search(request)
+
+    def read(after: str) -> tuple[list[str], str]:
+        rooms, after = _rooms(after, layout.using)
+        return [room for room in rooms if search.matches(room)], after
+
+    rows = [row for room in search.scan(read, _cursor_after, PAGE) if (row := _row(room, layout.using))["count"]]
+    return layout.render("presence.html", {"title": _("Presence"), "rows": rows, **search.context()})
 
 
-def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
-    """Returns up to `PAGE` sorted room names with this prefix, past the name `after`, and whether there may be more."""
-    backend = backends.get_backend(using)
-    rooms: list[str] = []
-    cursor = _cursor_after(after) if after else ""
-    while len(rooms) < PAGE:
-        (reply,) = backend.execute([Scan(grouped(prefix, GROUP) if prefix else GROUP + GROUP_SEPARATOR, cursor, 1)])
-        names = [row.name for row in reply.page if isinstance(row, Row)]
-        if names:
-            rooms.append(names[0].split(GROUP_SEPARATOR)[1])
-        if not reply.cursor:
-            return rooms, False
-        # A room has one entry per process, so skip the rest of them.
-        cursor = skip_to(reply.cursor, _cursor_after(rooms[-1])) if names else reply.cursor
-    return rooms, True
+def _rooms(after: str, using: str) -> tuple[list[str], str]:
+    """Returns the next sorted room names past the cursor `after`, and the next cursor, or "" at the end."""
+    (reply,) = backends.get_backend(using).execute([Scan(GROUP + GROUP_SEPARATOR, after, SCAN_SIZE)])
+    rooms = list(dict.fromkeys(row.name.split(GROUP_SEPARATOR)[1] for row in reply.page))
+    if rooms and reply.cursor:  # a room has one entry per process, so skip the rest of them
+        return rooms, skip_to(reply.cursor, max(reply.cursor, _cursor_after(rooms[-1])))
+    return rooms, reply.cursor
 
 
 def _cursor_after(room: str) -> str:

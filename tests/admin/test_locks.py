@@ -11,7 +11,8 @@ import pytest
 from django.contrib.admin.models import LogEntry
 from django.test import Client
 
-from dref_django import Election, LockLost, lock
+from dref_django import Election, LockLost, ReadWriteLock, Semaphore, lock
+from dref_django.core.commands import Acquire
 from dref_django.locks.inspection import lock_info
 from tests.admin.conftest import ROOT, ClientOf, break_url
 from tests.admin.page_text import text_of
@@ -36,8 +37,8 @@ def take_and_release(count):
 
 
 def test_held_lock_is_on_the_first_page_behind_many_released_ones(superuser, monkeypatch):
-    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_STEP", 40)
-    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_TIME", FOR_EVER)
+    monkeypatch.setattr("dref_django.admin.locks.SCAN_SIZE", 40)
+    monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", FOR_EVER)
     take_and_release(110)
     with lock("report"):
         assert "report" in text_of(superuser.get(f"{ROOT}locks/"))
@@ -45,8 +46,8 @@ def test_held_lock_is_on_the_first_page_behind_many_released_ones(superuser, mon
 
 def test_paging_shows_each_held_lock_once(superuser, monkeypatch):
     monkeypatch.setattr("dref_django.admin.locks.PAGE", 2)
-    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_STEP", 4)
-    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_TIME", 0)
+    monkeypatch.setattr("dref_django.admin.locks.SCAN_SIZE", 4)
+    monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", 0)
     take_and_release(14)
     names = [f"order:{number:03}" for number in (5, 6, 7, 12, 13)]
     shown = []
@@ -65,7 +66,7 @@ def test_paging_shows_each_held_lock_once(superuser, monkeypatch):
 @pytest.mark.parametrize(
     ("held", "query", "text"),
     [
-        ("report", {"q": "order"}, "No name begins with this."),
+        ("report", {"q": "order"}, "Nothing matches “order”."),
         ("report", {"after": "lock:z"}, "There are no more."),
         ("report", {"kind": "semaphore"}, "No locks of this kind are held or awaited."),
         ("dref.own", {}, "Only internal locks are held or awaited."),
@@ -147,3 +148,70 @@ def test_internal_locks_are_behind_a_link(superuser: Client) -> None:
         page = superuser.get(f"{ROOT}locks/")
         assert "dref.fields.mirror" not in text_of(page)
         assert "dref.fields.mirror" in text_of(superuser.get(page.context["internal"]))
+
+
+def messages_of(page):
+    return [str(message) for message in page.context["messages"]]
+
+
+def lines_of(client, kind):
+    (row,) = client.get(f"{ROOT}locks/", {"kind": kind}).context["rows"]
+    return row["lines"]
+
+
+def render_invoice(guard):
+    with guard:
+        pass
+
+
+def test_search_finds_any_part_in_any_case(superuser):
+    with lock("shop.Old-Checkout", "billing"), Election("The-Boss").lead():
+        for page, query, name in [("locks", "old-check", "shop.Old-Checkout"), ("elections", "BOSS", "The-Boss")]:
+            assert [row["label"] for row in superuser.get(f"{ROOT}{page}/", {"q": query}).context["rows"]] == [name]
+
+
+def test_waiter_is_shown_with_its_code_and_that_of_another_release_as_unknown(superuser, any_backend):
+    with ThreadPoolExecutor(1) as pool, lock("billing"):
+        pool.submit(render_invoice, lock("billing", timeout=PATIENCE))
+        wait_until(lambda: lock_info("billing").waiters, "a waiter", PATIENCE)
+        any_backend.execute([Acquire("lock:billing", "old/1", 10**9, 10**9)])
+        _, new, old = text_of(superuser.get(f"{ROOT}locks/")).split('<tr class="dref-lease')[1:]
+    assert all(part in new for part in ("render_invoice", f"{__file__}:", f"pid {os.getpid()}", "since", "waiting"))
+    assert ("unknown" in old, "waiting" in old, "Break" in new + old) == (True, True, False)
+
+
+@pytest.mark.parametrize("kind", ["semaphore", "rwlock"])
+def test_break_takes_a_shared_lock_from_the_chosen_holder(superuser, kind):
+    holding = waiting = Semaphore("pdf", permits=2, timeout=PATIENCE)
+    if kind == "rwlock":
+        holding, waiting = ReadWriteLock("pdf").read(), ReadWriteLock("pdf").write(timeout=PATIENCE)
+    kept, broken = holding.acquire(), holding.acquire()
+    with ThreadPoolExecutor(1) as pool:
+        waiter = pool.submit(render_invoice, waiting)
+        wait_until(lambda: [each.token for each in lock_info("pdf", kind=kind).waiting] == [None], "it", PATIENCE)
+        lines = lines_of(superuser, kind)
+        assert [(line["is_waiter"], "break" in line) for line in lines] == [(False, True), (False, True), (True, False)]
+        assert "The other holders keep the lock." in superuser.get(lines[1]["break"]).text
+        superuser.post(lines[1]["break"])
+        after_double_click = superuser.post(lines[1]["break"], follow=True)
+        holding.release(kept)
+        waiter.result(PATIENCE)
+    assert messages_of(after_double_click) == [f"{kind} pdf was taken from {socket.gethostname()} pid {os.getpid()}."]
+    assert LogEntry.objects.get().object_repr == f"{kind} pdf"
+    with pytest.raises(LockLost):
+        holding.release(broken)
+
+
+def test_dead_waiter_that_blocks_a_semaphore_is_removed(superuser, any_backend):
+    any_backend.execute([Acquire("semaphore:pdf", "dead/1", 10**9)])
+    _, waiter = lines_of(superuser, "semaphore")
+    assert "Remove a waiter from semaphore pdf?" in superuser.get(waiter["break"]).text
+    answer = superuser.post(waiter["break"], follow=True)
+    assert messages_of(answer) == ["The queue of semaphore pdf is no longer blocked by an unknown process."]
+    render_invoice(Semaphore("pdf", permits=1, timeout=PATIENCE))
+
+
+def test_break_returns_to_the_search(superuser):
+    held = lock("billing").acquire()  # noqa: F841 (else it is released)
+    (row,) = superuser.get(f"{ROOT}locks/", {"q": "ill"}).context["rows"]
+    assert superuser.post(row["lines"][0]["break"]).url == f"{ROOT}locks/?q=ill"

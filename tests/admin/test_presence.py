@@ -44,7 +44,7 @@ def test_page_by_page(superuser: Client, monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_empty_search_does_not_say_that_all_rooms_are_empty(superuser):
     Presence("hall").join("alice")
-    assert "No name begins with this." in superuser.get(f"{ROOT}presence/", {"q": "x"}).text
+    assert "Nothing matches “x”." in superuser.get(f"{ROOT}presence/", {"q": "x"}).text
 
 
 def test_nobody_anywhere(superuser: Client) -> None:

@@ -43,6 +43,10 @@ def press(client: Client, name: str, action: str) -> str:
     return text_of(client.post(PAGE, {"name": name, "action": action}, follow=True))
 
 
+def messages_of(page):
+    return [str(message) for message in page.context["messages"]]
+
+
 def test_shows_when_how_and_where_each_ran(superuser: Client) -> None:
     @schedule(every=YEAR, name="billing")
     def billing() -> None:
@@ -86,11 +90,45 @@ def test_who_may_only_look_gets_no_buttons(client_of: ClientOf) -> None:
     assert not records.statuses()[0].state.paused_by
 
 
-@pytest.mark.parametrize("fields", [{"name": "unknown", "action": "run"}, {"name": "billing", "action": "delete"}])
-def test_what_is_not_there_is_404(superuser: Client, fields: dict[str, str]) -> None:
+def test_what_is_not_there_changes_nothing(superuser: Client) -> None:
     schedule(every=YEAR, name="billing")(print)
-    assert superuser.post(PAGE, fields).status_code == 404
+    assert superuser.post(PAGE, {"name": "billing", "action": "delete"}).status_code == 404
+    assert "There is no schedule removed." in press(superuser, "removed", "run")
     assert not LogEntry.objects.exists()
+
+
+def test_search_finds_any_part_in_any_case(superuser):
+    schedule(every=YEAR, name="app.schedules.tick")(print)
+    assert "app.schedules.tick" in superuser.get(PAGE, {"q": "TICK"}).text
+    assert "Nothing matches “tock”." in superuser.get(PAGE, {"q": "tock"}).text
+
+
+def test_paused_schedule_runs_once_also_after_a_double_click(superuser):
+    ran = threading.Semaphore(0)
+    schedule(every=YEAR, name="billing")(ran.release)
+    records.pause("billing", "ann")
+    page = superuser.get(PAGE)
+    assert 'value="run"' in page.text
+    fields = {"name": "billing", "action": "run", "seen": page.context["rows"][0]["seen"]}
+    with scheduler():
+        superuser.post(PAGE, fields)
+        assert ran.acquire(timeout=PATIENCE)
+        page = superuser.post(PAGE, fields, follow=True)
+    assert messages_of(page) == ["The schedule billing will run as soon as a scheduler is free. It stays paused."]
+    state = records.statuses()[0].state
+    assert (state.paused_by, len(state.runs), state.requests) == ("ann", 1, ())
+    superuser.post(PAGE, fields | {"seen": page.context["rows"][0]["seen"]})
+    assert "Cancel the run" in superuser.get(PAGE).text
+
+
+def test_queued_run_is_shown_and_cancelled_by_pause(superuser):
+    with hanging(every=YEAR):
+        page = superuser.post(PAGE, {"name": "sync", "action": "run"}, follow=True)
+        assert len(messages_of(page)) == 1
+        assert all(text in page.text for text in ("A run is queued", "by superuser", "waits for the current run"))
+        page = superuser.post(PAGE, {"name": "sync", "action": "pause"}, follow=True)
+        assert messages_of(page) == ["The schedule sync was paused. Its requested run was cancelled."]
+        assert "A run is queued" not in press(superuser, "sync", "resume")
 
 
 def test_timetable_that_nobody_can_read_is_said_to_be(superuser: Client) -> None:
@@ -156,6 +194,12 @@ class TestTimes:
     def test_what_is_not_saved(self, superuser: Client, change: dict[str, str], text: str) -> None:
         assert text in text_of(superuser.post(FORM, self.previewed(superuser, "@daily") | change))
         assert (records.statuses()[0].times, LogEntry.objects.exists()) == (None, False)
+
+    def test_double_click_on_save_is_no_conflict(self, superuser):
+        fields = self.previewed(superuser, "30 5 * * *")
+        superuser.post(FORM, fields)
+        page = superuser.post(FORM, fields, follow=True)
+        assert messages_of(page) == ["The times of the schedule billing were changed."]
 
     def test_user_whose_username_is_a_number_can_change_them_and_pause(self, superuser, numeric_usernames):
         number = User.objects.get().id

@@ -11,7 +11,16 @@ import pytest
 
 from dref_django import Election, LockLost, ReadWriteLock, Semaphore, lock
 from dref_django.core.commands import Acquire, Release
-from dref_django.locks.inspection import Waiter, alock_info, alocks, break_lock, lock_info, lock_page, locks
+from dref_django.locks.inspection import (
+    Waiter,
+    alock_info,
+    alocks,
+    break_lock,
+    cursor_after,
+    lock_info,
+    locks,
+    scan_locks,
+)
 from tests.locks.observing import has_no_leases
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -180,21 +189,19 @@ async def test_async_twins():
         await pdf.arelease(each)
 
 
-@pytest.mark.parametrize("step", [2, 50])
-def test_no_page_ends_among_the_holders_of_one_lock(monkeypatch, step):
-    monkeypatch.setattr("dref_django.locks.inspection.PAGE", step)
-    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_STEP", step)
-    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_TIME", 0)
+def test_no_page_ends_among_the_holders_of_one_lock(monkeypatch):
+    monkeypatch.setattr("dref_django.locks.inspection.PAGE", 2)
     names = ["a", "a b", "b"]
     with ExitStack() as held:
         for name in names * 3:
             held.enter_context(Semaphore(name, permits=3))
-        found, after = lock_page(kind="semaphore", limit=1)
+        found, after = scan_locks("", 2, kind="semaphore", using="default")
         while after:
-            page, after = lock_page(after=after, kind="semaphore", limit=1)
+            page, after = scan_locks(after, 2, kind="semaphore", using="default")
             found += page
         for listed in (found, locks(kind="semaphore")):
             assert [(info.name, len(info.holders)) for info in listed] == [(name, 3) for name in names]
+        assert scan_locks(cursor_after(found[0]), 50, kind="semaphore", using="default")[0][0].name == "a b"
 
 
 @on_memory

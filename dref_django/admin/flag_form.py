@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
 from typing import Any, Final, cast
 
 from django import forms
 from django.core.validators import MaxValueValidator, MinValueValidator
+from django.http import QueryDict
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
-from dref_django.core.parsing import as_list
+from dref_django.core.parsing import bare, list_text
 from dref_django.exceptions import InvalidValue
 from dref_django.inputs.reader import read_text, refusals_of
 from dref_django.rollouts.audience import GROUP_RULES
 from dref_django.rollouts.rollout import Condition, Rollout, Rules
 from dref_django.rollouts.texts import read_conditions
 
+from .flag_groups import GroupChoice
 from .users import keys_of, with_names
 
 USER_RULES: Final = ("users", "exclude_users")
@@ -32,7 +32,7 @@ def _text(label: Any, help_text: Any, *, lines: bool = True) -> forms.CharField:
 
 
 class RulesForm(forms.Form):
-    """The inputs for the rules of a rollout. It is only rendered; `edited_rules` parses the posted data."""
+    """The inputs for the rules of a rollout. It is only rendered; `Entries` parses the posted data."""
 
     percent = forms.CharField(
         label=_("Percent of visitors"),
@@ -40,7 +40,6 @@ class RulesForm(forms.Form):
         widget=forms.NumberInput({"min": 0, "max": 100, "step": "any"}),
         required=False,
     )
-    groups = _text(pgettext_lazy("dref", "Groups"), _("Their members get it too. Separate group names with commas."))
     users = _text(pgettext_lazy("dref", "Users"), _("They get it too. Separate usernames or IDs with commas."))
     staff = forms.BooleanField(label=_("Staff get it too"), required=False)
     where = _text(
@@ -52,40 +51,74 @@ class RulesForm(forms.Form):
         _("For example, with “company” all visitors from one company get the same result."),
         lines=False,
     )
-    exclude_groups = _text(_("Excluded groups"), _("Their members never get it, whatever the other rules say."))
     exclude_users = _text(_("Excluded users"), _("They never get it. Separate usernames or IDs with commas."))
     exclude_where = _text(
         _("Excluded visitors with"),
         _("One condition per line, such as: company = 7. A single match is enough."),
     )
 
-    def common(self) -> list[forms.BoundField]:
-        return [self[name] for name in ("percent", "groups", "users", "staff")]
 
-    def rare(self) -> list[forms.BoundField]:
-        return [self[name] for name in ("where", "percent_by", "exclude_groups", "exclude_users", "exclude_where")]
+class Entries:
+    """What the form shows for the stored `rollout`, and what the user has edited in the `posted` form.
 
+    The form also posts the text that each input has shown. So an input that was left alone never replaces a rule that
+    somebody else has changed since. A text that was not sent is not an edit: a project's template may leave it out.
+    """
+
+    def __init__(self, rollout: Rollout | None, posted: QueryDict | None = None) -> None:
+        self._before = rollout or Rollout()
+        self._posted = posted or QueryDict()
+        self.shown = _texts(self._before)
+        self.groups = {rule: GroupChoice(rule, getattr(self._before, rule), self._posted) for rule in GROUP_RULES}
+        self._edited: dict[str, str] = {}
+        for field, stored in self.shown.items() if posted else ():
+            text = self._sent(field, "" if field == "staff" else stored)
+            if text not in (stored, self._sent(f"shown-{field}", stored)):
+                self._edited[field] = text
+
+    def _sent(self, name: str, default: str) -> str:
+        return "\n".join(self._posted.get(name, default).splitlines())
+
+    @property
+    def is_edited(self) -> bool:
+        return bool(self._edited) or any(each.is_edited for each in self.groups.values())
+
+    @property
     def has_rare_rules(self) -> bool:
-        return any(field.value() for field in self.rare())
+        texts = self.shown | self._edited
+        rare = ("percent_by", "exclude_users", *CONDITIONS)
+        return self.groups["exclude_groups"].is_used or any(texts[field] or self.shown[field] for field in rare)
 
+    def form(self) -> RulesForm:
+        return RulesForm(initial=self.shown | self._edited, auto_id="dref-%s")
 
-def form_for(rollout: Rollout | None, posted: Mapping[str, Any] | None = None) -> RulesForm:
-    before = rollout or Rollout()
-    initial: dict[str, Any] = _texts(before)
-    if posted is None:
-        initial["staff"] = before.staff
-    else:
-        initial = {field: posted.get(field, text) for field, text in initial.items()} | {"staff": "staff" in posted}
-    return RulesForm(initial=initial, auto_id="dref-%s")
+    def rules(self) -> Rules:
+        """Returns the edited rules, as arguments for `roll_out`. Raises `InvalidValue`."""
+        before, edited = self._before, self._edited
+        if any(rule in self._posted for rule in GROUP_RULES):  # a page or a template in which groups are typed
+            raise InvalidValue(str(_("This page was out of date. Check the groups, and save again.")))
+        rules: dict[str, Any] = {rule: each.names() for rule, each in self.groups.items() if each.is_edited}
+        if "staff" in edited:
+            rules["staff"] = not before.staff
+        if "percent" in edited or "where" in edited:  # without a percentage, a new condition would mean 100 %
+            rules["percent"] = _percent(edited.get("percent", self.shown["percent"]))
+        if "percent_by" in edited:
+            rules["percent_by"] = bare(edited["percent_by"])
+        rules |= {rule: keys_of(edited[rule], getattr(before, rule)) for rule in USER_RULES if rule in edited}
+        rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
+        if rules and not before.has_audience and rules.keys().isdisjoint(("percent", "users", "groups", "staff")):
+            raise InvalidValue(str(_("Choose who gets it: a percentage, groups, users or staff.")))
+        return cast("Rules", rules)
 
 
 def _texts(rollout: Rollout) -> dict[str, str]:
-    """Returns the initial text of each text input, as a browser sends it back if unedited, apart from line endings."""
+    """Returns the initial text of each input, as a browser sends it back if unedited, apart from line endings."""
     rollout = with_names(rollout)
     lines = {
         "percent": repr(rollout.share).removesuffix(".0"),
         "percent_by": rollout.percent_by,
-        **{rule: ", ".join(sorted(getattr(rollout, rule))) for rule in (*USER_RULES, *GROUP_RULES)},
+        "staff": "on" if rollout.staff else "",
+        **{rule: list_text(sorted(getattr(rollout, rule))) for rule in USER_RULES},
     }
     texts = {field: _one_line(text) for field, text in lines.items()}
     return texts | {rule: "\n".join(map(_line, getattr(rollout, rule))) for rule in CONDITIONS}
@@ -96,32 +129,7 @@ def _one_line(text: str) -> str:
 
 
 def _line(condition: Condition) -> str:
-    return _one_line(f"{condition.attribute} = {', '.join(sorted(condition.values))}")
-
-
-def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
-    """Returns the rollout rules that were edited in a flag's posted form, as arguments for `roll_out`.
-
-    Unedited lists are not parsed, since that could split a name that contains a comma. A text field that was not sent
-    counts as unedited, because a project's template may leave it out.
-    """
-    before = rollout or Rollout()
-    shown = _texts(before)
-    posted = {field: "\n".join(sent.get(field, text).splitlines()) for field, text in shown.items()}
-    edited = {field: text for field, text in posted.items() if text != shown[field]}
-    rules: dict[str, Any] = {}
-    if ("staff" in sent) != before.staff:
-        rules["staff"] = not before.staff
-    if "percent" in edited or "where" in edited:  # without a percentage, a new condition would mean 100 %
-        rules["percent"] = _percent(posted["percent"])
-    if "percent_by" in edited:
-        rules["percent_by"] = edited["percent_by"].strip()
-    rules |= {rule: as_list(edited[rule]) for rule in GROUP_RULES if rule in edited}
-    rules |= {rule: keys_of(edited[rule], getattr(before, rule)) for rule in USER_RULES if rule in edited}
-    rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
-    if rules and not before.has_audience and rules.keys().isdisjoint(("percent", "users", "groups", "staff")):
-        raise InvalidValue(str(_("Choose who gets it: a percentage, groups, users or staff.")))
-    return cast("Rules", rules)
+    return _one_line(f"{condition.attribute} = {list_text(sorted(condition.values))}")
 
 
 def _percent(text: str) -> float:
@@ -137,37 +145,7 @@ def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]
     """Parses lines like "country = at, de" into {attribute: values}. Unedited lines keep their values from `before`."""
     known = {_line(each): {each.attribute: each.values} for each in before}
     conditions: dict[str, list[str]] = {}
-    for line in _join_columns(text):
-        try:
-            found = known.get(line) or read_conditions([line])
-        except InvalidValue as error:
-            message = _("“%(line)s” is not a condition. Enter an attribute and its values, such as: country = at, de")
-            hint = _("To paste a column, end the line after the equals sign, and paste below it.")
-            raise InvalidValue(f"{message % {'line': line}}. {hint}") from error
-        for attribute, values in found.items():
+    for line in filter(bare, text.splitlines()):
+        for attribute, values in (known.get(line) or read_conditions([line])).items():
             conditions.setdefault(attribute, []).extend(values)
     return conditions
-
-
-def _join_columns(text: str) -> list[str]:
-    """Splits text into one string per rollout condition, such as "country = at".
-
-    Lines with only a value, as in a pasted spreadsheet column, are joined with tabs to the condition above them.
-    """
-    conditions: list[list[str]] = []
-    for line in filter(str.strip, text.splitlines()):
-        if conditions and _is_value(line, conditions[-1][0]):
-            conditions[-1].append(line)
-        else:
-            conditions.append([line])
-    return ["\t".join(lines) for lines in conditions]
-
-
-def _is_value(line: str, first_line: str) -> bool:
-    """Whether `line` is one more value for the rollout condition in `first_line`, such as "de" below "country = at".
-
-    A line such as "country de" may be a mistyped condition, so it is a value only below a line that ends in "=".
-    """
-    if first_line.rstrip().endswith("="):
-        return "=" not in line
-    return "=" in first_line and re.search(r"[\s=:<>]", line.strip()) is None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from django.contrib import messages
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
@@ -12,8 +11,11 @@ from dref_django.limits import catalog
 from dref_django.limits.limit import Limit
 
 from . import rights
-from .audit import NothingDone, recorded
+from .actions import Action
+from .audit import NothingDone
 from .layout import Layout
+from .search import Search
+from .users import key_of_username
 
 PAGE: Final = 100
 
@@ -23,15 +25,13 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     declared = catalog.limits(layout.using)
     if "name" in request.GET:
         return _one(layout, request, [each for each in declared if each.name == request.GET["name"]])
-    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    found = [each for each in declared if each.name.startswith(prefix) and each.name > after]
+    search = Search(request)
+    found = search.page((each for each in declared if search.matches(each.name)), lambda each: each.name, PAGE)
     choices = {"refuse": _("denies calls"), "allow": _("allows calls"), "raise": _("raises an error")}
     context = {
         "title": _("Limits"),
-        "prefix": prefix,
-        "rows": [(each, choices[each.unavailable], layout.url("limits", name=each.name)) for each in found[:PAGE]],
-        "first": layout.url("limits", q=prefix) if after else "",
-        "following": layout.url("limits", q=prefix, after=found[PAGE - 1].name) if len(found) > PAGE else "",
+        "rows": [(each, choices[each.unavailable], layout.url("limits", name=each.name)) for each in found],
+        **search.context(),
     }
     return layout.render("limits.html", context)
 
@@ -44,22 +44,37 @@ def _one(layout: Layout, request: HttpRequest, alike: list[Limit]) -> HttpRespon
     if not alike:
         raise Http404("this process declares no such limit")
     limit = alike[0]
-    context: dict[str, Any] = {"title": limit.name, "rates": [", ".join(each.rates) for each in alike]}
+    action = layout.action(limit.name, layout.url("limits", name=limit.name))
+    typed = request.POST.get("key", "")
+    if "reset" in request.POST:
+        rights.demand(rights.may(request, rights.CHANGE))
+        return _reset(action, limit, typed)
+    context: dict[str, Any] = {"title": limit.name, "rates": [", ".join(each.rates) for each in alike], "key": typed}
     if request.method == "POST":
-        key = catalog.typed_key(limit, request.POST.get("key", ""))
-        if "reset" in request.POST:
-            _reset(request, limit, key)
-        usages = [usage for each in alike for usage in each.usage(key)]
-        context |= {"key": key, "usages": usages, "has_counts": any(usage.used for usage in usages)}
+        context["found"] = _look_up(alike, typed)
     return layout.render("limit.html", context)
 
 
-def _reset(request: HttpRequest, limit: Limit, key: str) -> None:
-    rights.demand(rights.may(request, rights.CHANGE))
+def _look_up(alike: list[Limit], typed: str) -> list[dict[str, Any]]:
+    """Returns the usage of the typed key, and that of the user who has it as their username."""
+    key = catalog.typed_key(alike[0], typed)
+    found = [_usage(alike, key, key or _("Calls without a key"))]
+    users_key = key_of_username(key) if key else None
+    if users_key is not None and users_key != key:
+        found.append(_usage(alike, users_key, _("The user %(name)s (key %(key)s)") % {"name": key, "key": users_key}))
+    return [each for each in found if each["has_counts"]] or found[-1:]
+
+
+def _usage(alike: list[Limit], key: str, title: str) -> dict[str, Any]:
+    usages = [usage for each in alike for usage in each.usage(key)]
+    return {"key": key, "title": title, "usages": usages, "has_counts": any(usage.used for usage in usages)}
+
+
+def _reset(action: Action, limit: Limit, key: str) -> HttpResponse:
     try:
-        with recorded(request, f"limit {limit.name}", "Reset one key"):
+        with action.recorded(f"limit {limit.name}", "Reset one key"):
             if not limit.reset(key):
                 raise NothingDone
-        messages.success(request, _("The key was reset."))
     except NothingDone:
-        messages.warning(request, _("The key has no recorded usage; nothing was done."))
+        return action.not_done(_("The key has no recorded usage; nothing was done."))
+    return action.done(_("The key was reset."))

@@ -12,6 +12,7 @@ from django.utils.translation import pgettext
 
 from dref_django.backends import settings as conf
 from dref_django.models import RefFlag, RefSettings
+from dref_django.refs import catalog
 from dref_django.refs.declared import declared_classes
 from dref_django.refs.history import LastChange
 from dref_django.rollouts.flag import Flag, running_rollout, state_in_words
@@ -21,20 +22,23 @@ from .editor import Editor, Sheet
 from .history import last_changes
 from .labels import refs_of, title_of
 from .layout import Layout
+from .search import Search
 from .users import with_names
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see(request, RefSettings))
-    prefix = request.GET.get("q", "")
+    search = Search(request)
     rows = []
     for path, owner in sorted(declared_classes().items()):
-        labels = [label for _ref, label in refs_of(owner, layout.using)]
-        if labels and any(prefix.casefold() in text.casefold() for text in (path, title_of(owner), *labels)):
+        refs = refs_of(owner, layout.using)
+        labels = [label for _ref, label in refs]
+        names = [catalog.label(ref.name) for ref, _label in refs]
+        if labels and search.matches(path, title_of(owner), *labels, *names):
             rows.append((title_of(owner), layout.url("form", object_id=path), path, ", ".join(labels)))
-    if len(rows) == 1 and not prefix and len(conf.aliases()) == 1:  # there is nothing to choose
+    if len(rows) == 1 and not search.text and len(conf.aliases()) == 1:  # there is nothing to choose
         return HttpResponseRedirect(rows[0][1])
-    return layout.render("settings_list.html", {"title": pgettext("dref", "Settings"), "prefix": prefix, "rows": rows})
+    return layout.render("settings_list.html", {"title": pgettext("dref", "Settings"), "rows": rows})
 
 
 def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
@@ -43,13 +47,14 @@ def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     owner = declared_classes().get(path)
     if owner is None or not (refs := refs_of(owner, layout.using)):
         raise Http404(f"no class {path} with refs is declared in this process")
+    action = layout.action(title_of(owner), layout.url("form", object_id=path))
     sheet = Sheet(refs, layout)
     if request.method == "POST":
         rights.demand(rights.may_change(request, RefSettings))
         if any(isinstance(editor.ref, Flag) and editor.is_in(request.POST) for editor in sheet.editors):
             rights.demand(rights.may_change(request, RefFlag))
         if sheet.save(request):
-            return HttpResponseRedirect(layout.url("form", object_id=path))
+            return HttpResponseRedirect(action.back)
     changes = last_changes([editor.stored.name for editor in sheet.editors], layout.using)
     context = {
         "title": title_of(owner),

@@ -10,7 +10,7 @@ from django.contrib.auth import get_user_model
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.utils.translation import gettext as _
 
-from dref_django.core.parsing import as_list
+from dref_django.core.parsing import bare, read_list
 from dref_django.exceptions import InvalidValue
 from dref_django.rollouts.audience import may_be_user_key
 from dref_django.rollouts.rollout import Rollout
@@ -25,11 +25,33 @@ def names_of(keys: Iterable[str]) -> dict[str, str]:
     Such a key begins with `KEY_MARK` if it could be mistaken for a username.
     """
     found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
-    users = get_user_model()._default_manager.in_bulk([key for key in found if _fits_the_column(key)])
-    names = {str(key): str(user.get_username()) for key, user in users.items()}
-    names = {key: name for key, name in names.items() if _entries(name) == [name] and not name.startswith(KEY_MARK)}
+    names = {key: name for key, name in _usernames(found).items() if _can_be_typed(name)}
     taken = set(names.values())
     return {key: names.get(key) or (KEY_MARK + key if text in taken else text) for key, text in found.items()}
+
+
+def _can_be_typed(name: str) -> bool:
+    return name.isprintable() and '"' not in name and bare(name) == name != "" and not name.startswith(KEY_MARK)
+
+
+def _usernames(keys: Iterable[str]) -> dict[str, str]:
+    users = get_user_model()._default_manager.in_bulk([key for key in keys if _fits_the_column(key)])
+    return {str(key): str(user.get_username()) for key, user in users.items()}
+
+
+def unknown_users(rollout: Rollout | None) -> list[str]:
+    """Returns the keys in a rollout's rules that no user has."""
+    keys = frozenset() if rollout is None else rollout.users | rollout.exclude_users
+    return sorted(keys.difference(_usernames(keys)))
+
+
+def key_of_username(name: str) -> str | None:
+    """Returns the primary key of the user with this username, or None."""
+    users: Any = get_user_model()._default_manager
+    try:
+        return str(users.get_by_natural_key(name).pk)
+    except (ObjectDoesNotExist, ValidationError, ValueError):
+        return None
 
 
 def _fits_the_column(key: str) -> bool:
@@ -52,25 +74,18 @@ def with_names(rollout: Rollout) -> Rollout:
 def keys_of(text: str, before: Iterable[str]) -> list[str]:
     """Parses typed usernames or ids into primary keys. The name shown for a key in `before` maps back to that key."""
     shown = {name: key for key, name in names_of(before).items()}
-    return [shown.get(entry) or _key_of(entry) for entry in _entries(text)]
-
-
-def _entries(text: str) -> list[str]:
-    """Splits a list that a user has typed into its items, also at the commas of Japanese and Chinese keyboards."""
-    entries: list[str] = as_list(text.replace("\N{IDEOGRAPHIC COMMA}", ",").replace("\N{FULLWIDTH COMMA}", ","))
-    return entries
+    return [shown.get(entry) or _key_of(entry) for entry in read_list(text)]
 
 
 def _key_of(entry: str) -> str:
     if entry.startswith(KEY_MARK) and entry != KEY_MARK:
         return entry.removeprefix(KEY_MARK)
-    users: Any = get_user_model()._default_manager
-    try:
-        key = str(users.get_by_natural_key(entry).pk)
-    except (ObjectDoesNotExist, ValidationError, ValueError):
+    key = key_of_username(entry)
+    if key is None:
         if may_be_user_key(entry):
             return entry
-        raise InvalidValue(_("There is no user with the username “%(name)s”.") % {"name": entry}) from None
+        raise InvalidValue(_("There is no user with the username “%(name)s”.") % {"name": entry})
+    users = get_user_model()._default_manager
     other = users.filter(pk=entry).first() if key != entry and _fits_the_column(entry) else None
     if other is not None:
         text = _(

@@ -7,9 +7,9 @@ Decimal and "02:00:00" a duration. For a simple type, text that is not JSON goes
 from __future__ import annotations
 
 import json
-import re
+import math
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from decimal import Decimal, InvalidOperation
@@ -64,21 +64,10 @@ def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
 
 
 def read_json(name: str, type_: Any, text: str, like: Any = None) -> Any:
-    """Parses JSON as a value of `type_`, like `read_text`. Its numbers mean the same in every language.
-
-    A list of simple values may also be a row or column from a spreadsheet.
-    """
-    text = text.removeprefix("\N{BYTE ORDER MARK}")
-    value = _read_cells(name, type_, text, like)
-    if value is None:
-        value = _read_json(name, type_, text)
+    """Parses JSON as a value of `type_`, like `read_text`. Its numbers mean the same in every language."""
+    value = _read_json(name, type_, text.removeprefix("\N{BYTE ORDER MARK}"))
     with refusals_of(name):
         return value if type_ is None or has_naive_time(like) else with_zones(value)
-
-
-def cells(text: str) -> list[str]:
-    """Splits text that was copied from a spreadsheet into its non-empty cells, at line ends and tabs."""
-    return [cell for part in re.split(r"[\t\r\n]", text) if (cell := part.strip())]
 
 
 def item_of(kind: Any) -> Scalar | None:
@@ -89,21 +78,6 @@ def item_of(kind: Any) -> Scalar | None:
         if item is not None and not item.nullable:
             return item
     return None
-
-
-def _read_cells(name: str, type_: Any, text: str, like: Any) -> Any:
-    """Parses text that was copied from several spreadsheet cells as a list, set or tuple of scalars.
-
-    Returns None if `type_` is not such a collection, or if the text has fewer than two cells or starts like JSON.
-    """
-    if type_ is None or text.lstrip().startswith(("[", "{")):
-        return None
-    kind = without_none(type_)[0]
-    item = item_of(kind)
-    if item is None or len(found := cells(text)) < 2:
-        return None
-    example = next(iter(like), None) if isinstance(like, Iterable) else None
-    return get_origin(kind)(_read_scalar(f"{name}[{place}]", item, cell, example) for place, cell in enumerate(found))
 
 
 def _read_json(name: str, type_: Any, text: str) -> Any:
@@ -138,7 +112,11 @@ def _example_of(type_: Any) -> str:
 
 def _decode(path: str, type_: Any, text: str) -> Any:
     """Decodes JSON text as a value of `type_`. Raises `InvalidValue` if it does not fit that type exactly."""
-    return Schema(path, type_, get_codec("json"), sys.maxsize).decode_input(text.encode(errors="surrogatepass"))
+    value = Schema(path, type_, get_codec("json"), sys.maxsize).decode_input(text.encode(errors="surrogatepass"))
+    if _has_part(value, lambda part: isinstance(part, float) and math.isinf(part)):  # Python reads 1e400 as infinity
+        cause = _("This value is too large to be stored.")
+        raise InvalidValue(f"{path}: {cause}")
+    return value
 
 
 def _read_part(path: str, type_: Any, data: Any) -> Any:
@@ -230,13 +208,19 @@ def refusals_of(path: str) -> Iterator[None]:
 
 
 def has_naive_time(value: Any) -> bool:
-    if isinstance(value, datetime):
-        return value.tzinfo is None
+    return _has_part(value, lambda part: isinstance(part, datetime) and part.tzinfo is None)
+
+
+def _has_part(value: Any, is_wanted: Callable[[Any], bool]) -> bool:
+    """Whether `is_wanted` is true of the value, or of anything in its containers and records."""
+    parts: Iterable[Any]
     if isinstance(value, dict):
-        return any(map(has_naive_time, value.items()))
-    if isinstance(value, list | tuple | set | frozenset):
-        return any(map(has_naive_time, value))
-    return any(map(has_naive_time, parts_of(type(value), value).values()))
+        parts = value.items()
+    elif isinstance(value, list | tuple | set | frozenset):
+        parts = value
+    else:
+        parts = parts_of(type(value), value).values()
+    return is_wanted(value) or any(_has_part(part, is_wanted) for part in parts)
 
 
 def with_zones(value: Any) -> Any:

@@ -6,8 +6,9 @@ from typing import Any, Final
 
 from django.apps import apps
 from django.contrib.auth import get_user_model
-from django.core.exceptions import ValidationError
+from django.core.exceptions import FieldDoesNotExist, ValidationError
 
+from dref_django.backends import tenancy
 from dref_django.core.caught_errors import raise_if_fatal, savepoint
 
 from .rollout import Rollout, report_mismatch
@@ -16,8 +17,37 @@ from .texts import items_of
 GROUP_RULES: Final = ("groups", "exclude_groups")
 
 
+def group_model() -> Any:
+    """Returns the model of `user.groups`, or None if the project's users have no such relation."""
+    if not apps.is_installed("django.contrib.auth"):
+        return None
+    try:
+        return get_user_model()._meta.get_field("groups").related_model
+    except FieldDoesNotExist:
+        return None
+
+
 def _groups() -> Any:
-    return apps.get_model("auth", "Group")._default_manager
+    return (group_model() or apps.get_model("auth", "Group"))._default_manager
+
+
+def are_groups_elsewhere() -> bool:
+    """Whether users may have groups that `group_names` cannot find: in a tenant's schema, or in an unknown model."""
+    model = group_model()
+    return model is None or (tenancy.is_used and not tenancy.active() and tenancy.is_in_tenants(model))
+
+
+def group_names(most: int, **filters: Any) -> list[str] | None:
+    """Returns the first names of the groups that match, in order. None on errors: flags must not need the database."""
+    if (model := group_model()) is None:
+        return None
+    try:
+        found = model._default_manager.filter(**filters).order_by("name").values_list("name", flat=True).distinct()
+        with savepoint(found.db):
+            return list(found[:most])
+    except Exception as error:  # it is down, or the project has none
+        raise_if_fatal(error)
+        return None
 
 
 def with_group_names(rules: Any) -> Any:
@@ -50,14 +80,9 @@ def may_be_user_key(text: str) -> bool:
 
 
 def unknown_groups(rollout: Rollout | None) -> list[str]:
-    """Returns the rollout's group names that no group has. Empty on errors: flags must not need the database."""
+    """Returns the rollout's group names that no group has. It is empty if that cannot be known."""
     names = frozenset() if rollout is None else rollout.groups | rollout.exclude_groups
-    if not names or not apps.is_installed("django.contrib.auth"):
+    if not names or are_groups_elsewhere():
         return []
-    try:
-        found = _groups().filter(name__in=names).values_list("name", flat=True)
-        with savepoint(found.db):
-            return sorted(names - set(found))
-    except Exception as error:  # it is down, or the project has none
-        raise_if_fatal(error)
-        return []
+    found = group_names(len(names), name__in=names)
+    return [] if found is None else sorted(names.difference(found))

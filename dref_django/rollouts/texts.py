@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Any
 
-from dref_django.core.parsing import as_list
+from django.utils.translation import gettext as _
+
+from dref_django.core.parsing import bare, read_list
 from dref_django.exceptions import InvalidValue
 
 
@@ -49,17 +51,11 @@ def read_conditions(texts: Iterable[str]) -> dict[str, list[str]]:
     """Parses conditions such as "country = at, de", as typed in the admin or a shell. Raises `InvalidValue`."""
     conditions: dict[str, list[str]] = {}
     for text in texts:
-        attribute, _, values = map(str.strip, text.partition("="))
-        values = _with_plain_commas(values)
-        if not attribute or attribute[-1] in "!<>" or values.startswith("=") or not as_list(values):
-            raise InvalidValue(f"a condition is an attribute and its values, such as country=at,de; not {text!r}")
-        conditions.setdefault(attribute, []).extend(as_list(values))
+        attribute, _sign, listed = bare(text).partition("=")
+        attribute = bare(attribute)
+        values = read_list(listed)
+        if not attribute or attribute[-1] in "!<>" or listed.lstrip().startswith("=") or not values:
+            message = _("“%(line)s” is not a condition. Enter an attribute and its values, such as: country = at, de")
+            raise InvalidValue(message % {"line": text})
+        conditions.setdefault(attribute, []).extend(values)
     return conditions
-
-
-def _with_plain_commas(values: str) -> str:
-    """Replaces the commas of Japanese and Chinese keyboards if the values between them are ASCII."""
-    plain = values.replace("\N{IDEOGRAPHIC COMMA}", ",").replace("\N{FULLWIDTH COMMA}", ",")
-    if all(word.isascii() for word in plain.split()):
-        return plain
-    return values  # a single Chinese or Japanese name can contain such commas

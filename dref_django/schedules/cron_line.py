@@ -122,10 +122,10 @@ def spelled(values: Iterable[int]) -> str:
 
 
 def _plain(typed: str) -> str:
-    """Cleans up pasted text: quotes, a comment, invisible characters, typographic dashes and extra spaces."""
+    """Removes a comment, quotes and extra spaces. Operators' lines are stored as typed, so all of this must stay."""
     text = "".join(each for each in unicodedata.normalize("NFKC", typed) if unicodedata.category(each) != "Cf")
     text = re.sub(r"(?m)(^|\s)#.*", "", re.sub(r"[\u2010-\u2015\u2212]", "-", text))
-    text = bare(re.sub(r"[`\u2018\u2019\u201c\u201d]", '"', text))
+    text = bare(re.sub(r"[`\u2018\u2019]", '"', text))
     return re.sub(r" ?([,-]) ?", r"\1", " ".join(text.split()))
 
 

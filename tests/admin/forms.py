@@ -13,6 +13,8 @@ class Form(HTMLParser):
     def __init__(self, response):
         super().__init__()
         self.data, self._names, self._labels, self._boxes = {}, {}, {}, set()
+        self.boxes = {}
+        """The values of each group of checkboxes, ticked or not."""
         self._open, self._in_form = None, False
         self.feed(response.content.decode())
 
@@ -27,6 +29,7 @@ class Form(HTMLParser):
         if attrs.get("type") == "radio":
             self.data |= {name: attrs["value"]} if "checked" in attrs else {}
         elif attrs.get("type") == "checkbox" and "value" in attrs:
+            self.boxes.setdefault(name, []).append(attrs["value"])
             self.data.setdefault(name, []).extend([attrs["value"]] if "checked" in attrs else [])
         elif attrs.get("type") == "checkbox":
             self._boxes.add(name)

@@ -83,7 +83,9 @@ def test_owner_reaches_no_other_ref(client_of):
     for name in (secret.name, featured.name, "stray", "kiosk.price", "kiosk.open"):
         addresses = [change_url(name), f"{ROOT}{name}/delete/"]
         addresses += [] if name == "kiosk.price" else [f"{SETTINGS}{name}/change/", f"{SETTINGS}{name}/reset/"]
-        addresses += [] if name == "kiosk.open" else [f"{FLAGS}{name}/change/"]
+        if name != "kiosk.open":
+            as_flag = f"{FLAGS}{name}/change/"
+            assert owner.get(as_flag).url == owner.post(as_flag, {"seen": "0-0", "state": "on"}).url == FLAGS
         for address in addresses:
             assert owner.get(address).status_code in (403, 404), address
             assert owner.post(address, {"version": 0, "value": "true"}).status_code in (403, 404), address

@@ -19,7 +19,7 @@ from tests.admin.forms import Form
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("any_backend")]
 FLAGS = f"{ROOT}flags/"
-FORM = {"percent": "25", "groups": "beta, press", "users": "7", "staff": "on"}
+FORM = {"percent": "25", "add-groups": ["beta", "press"], "users": "7", "staff": "on"}
 
 
 def form(page: Any, **fields: str) -> dict[str, str]:
@@ -132,7 +132,7 @@ def test_rules_that_were_not_edited_stay_exact(superuser: Client) -> None:
     checkout.roll_out(percent=0.4, groups=["Smith, Jones"])
     page = superuser.get(change_url("new-checkout"))
     assert Form(page)["Percent of visitors"] == "0.4"
-    superuser.post(change_url("new-checkout"), form(page, percent="0.4", groups="Smith, Jones", users="7; 8"))
+    superuser.post(change_url("new-checkout"), form(page, percent="0.4", users="7, 8"))
     assert str(checkout.rollout.get()) == "0.4 %, user 7 or 8, group Smith, Jones"
 
 
@@ -185,9 +185,9 @@ def test_for_some_needs_somebody(superuser):
 
 def test_mistake_keeps_the_entries(superuser):
     checkout, address = Flag("new-checkout"), change_url("new-checkout")
-    entries = Form(superuser.get(address)).edited({"Percent of visitors": "101", "Groups": "beta"})
-    shown = Form(superuser.post(address, entries | {"state": "some"}))
-    assert (shown.data["state"], shown["Groups"], checkout.rollout.get()) == ("some", "beta", None)
+    entries = Form(superuser.get(address)).edited({"Percent of visitors": "101"})
+    shown = Form(superuser.post(address, entries | {"state": "some", "add-groups": "beta"}))
+    assert (shown.data["state"], shown.data["add-groups"], checkout.rollout.get()) == ("some", ["beta"], None)
 
 
 def test_revert_of_a_rollout_brings_back_on_for_everybody(superuser):
@@ -221,7 +221,7 @@ def test_summary_of_a_rollout_is_translated_in_the_admin_only(superuser: Client)
 
 def test_exclusions_and_a_percentage_by_attribute(superuser):
     checkout = Flag("new-checkout")
-    new = {"percent": "50", "percent_by": "company", "exclude_users": "7, 8", "exclude_groups": "press"}
+    new = {"percent": "50", "percent_by": "company", "exclude_users": "7, 8", "add-exclude_groups": "press"}
     new |= {"where": "plan = pro\r\n", "exclude_where": "company = 1, 2\r\ncountry=us"}
     page = superuser.post(
         change_url("new-checkout"), form(superuser.get(change_url("new-checkout")), **new), follow=True
@@ -233,9 +233,8 @@ def test_exclusions_and_a_percentage_by_attribute(superuser):
     assert "do not exist, so they match nobody: press" in text_of(page)
     page = superuser.post(change_url("new-checkout"), form(page, percent="60"), follow=True)
     assert checkout.state() == f"on for 60 % {rules}"
-    page = superuser.post(
-        change_url("new-checkout"), form(page, **dict.fromkeys(new, "") | {"percent": "5"}), follow=True
-    )
+    emptied = dict.fromkeys(new.keys() - {"add-exclude_groups"}, "") | {"remove-exclude_groups": "press"}
+    page = superuser.post(change_url("new-checkout"), form(page, **emptied | {"percent": "5"}), follow=True)
     assert checkout.state() == "on for 5 %"
     superuser.post(change_url("new-checkout"), form(page, revert=checkout.rollout.history()[0].when.isoformat()))
     assert checkout.state() == f"on for 60 % {rules}"
@@ -244,7 +243,7 @@ def test_exclusions_and_a_percentage_by_attribute(superuser):
 def test_a_condition_changes_neither_the_percentage_nor_other_lines(superuser):
     checkout = Flag("new-checkout")
     checkout.roll_out(users=[7], exclude_where={"company": "Smith, Jones"})
-    fields = {"percent": "0", "where": "plan = pro", "exclude_where": "company = Smith, Jones\r\ncountry = us"}
+    fields = {"percent": "0", "where": "plan = pro", "exclude_where": 'company = "Smith, Jones"\r\ncountry = us'}
     superuser.post(change_url("new-checkout"), form(superuser.get(change_url("new-checkout")), **fields))
     assert checkout.state() == "on for 0 % with plan pro, user 7, not with company Smith, Jones, not with country us"
 
@@ -260,8 +259,8 @@ def test_wrong_conditions_are_refused(superuser, line):
 
 def test_an_excluded_name_that_is_no_key_is_pointed_out(superuser):
     checkout = Flag("new-checkout")
-    checkout.roll_out(percent=100, exclude_users=["ann", "007", 8])
-    assert "nobody who logs in: 007, ann<" in text_of(superuser.get(change_url(checkout.name)))
+    checkout.roll_out(percent=100, exclude_users=["ann", "007", 9999, User.objects.get()])
+    assert "nobody who logs in: 007, 9999, ann<" in text_of(superuser.get(change_url(checkout.name)))
 
 
 def test_warns_of_rules_that_give_it_to_nobody(superuser):

@@ -170,11 +170,11 @@ def test_stored_value_that_does_not_fit_can_be_replaced(superuser):
 @pytest.mark.parametrize("type_", [str, str | None])
 def test_short_text_is_one_line_and_is_stripped(superuser, type_):
     subject, address = DRef("till.subject", "Your ticket", type=type_), change_url("till.subject")
-    assert "<textarea" not in text_of(superuser.get(address))
+    assert 'rows="1"' in text_of(superuser.get(address))
     save(superuser, {"Value": " We got it\r\n"}, address)
     assert subject.get() == "We got it"
     subject.set("two\nlines ")
-    assert "<textarea" in text_of(superuser.get(address))
+    assert 'rows="2"' in text_of(superuser.get(address))
     save(superuser, {}, address)
     assert subject.get() == "two\nlines "
     save(superuser, {"Value": " "}, address)
@@ -247,7 +247,7 @@ def test_duration_names_its_units_before_any_mistake(superuser):
 
 
 def test_equal_value_in_other_words_is_no_change(superuser):
-    entries = {"Hold": "1 hour", "Price <net>": "50", "Sold": "00", "Tags": "\r\n"}
+    entries = {"Hold": "1 hour", "Price <net>": "050.00", "Sold": "00", "Tags": "\r\n"}
     assert "Nothing was changed." in text_of(save(superuser, entries))
     superuser.post(change_url("till.hold"), {"version": 0, "value": '"60m"'})
     assert ShopSettings.hold.version() == ShopSettings.price.version() == ShopSettings.site.version() == 0

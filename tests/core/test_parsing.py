@@ -96,6 +96,12 @@ def test_check_names_a_misspelt_option_of_redis(settings, options, named):
     assert any(f"{named} must be true or false, not 'flase'" in error for error in errors), errors
 
 
+def test_semicolons_separate_urls_as_in_djangos_cache_but_not_sentinels():
+    assert len(read_options(Params(options={"URL": "redis://a;redis://b", "CLUSTER": True})).server.further_nodes) == 1
+    with pytest.raises(ImproperlyConfigured, match="SENTINELS must be a list"):
+        read_options(Params(options={"URL": "redis://shop", "SENTINELS": "a:1;b:2"}))
+
+
 def test_no_is_false_in_a_redis_url_and_for_sentinels():
     given = {"URL": "redis://shop?socket_keepalive=off", "SENTINELS": "localhost:1", "SENTINEL_KWARGS": {"ssl": "no"}}
     server = read_options(Params(options=given)).server
@@ -163,6 +169,10 @@ class TestRollouts:
     def test_other_text_is_refused(self, rules):
         with pytest.raises(InvalidValue, match=next(iter(rules))):
             Flag("f").roll_out(**rules)
+
+    def test_keys_with_semicolons_do_not_become_one_key(self):
+        with pytest.raises(InvalidValue, match="Separate items with commas"):
+            Flag("f").roll_out(percent=100, exclude_users="7;8")
 
     def test_name_with_a_comma_stays_one_with_a_warning(self, caplog):
         flag = Flag("f")

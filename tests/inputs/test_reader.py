@@ -239,6 +239,13 @@ def test_full_width_characters_are_read_as_their_plain_twins(type_, text, value)
     assert scalar_for(str).read(wide) == wide
 
 
+@pytest.mark.parametrize(("type_", "text"), [(float, "1e400"), (None, "-1e400"), (dict[str, float], '{"a": 1e400}')])
+def test_number_beyond_a_float_is_not_read_as_infinity(type_, text):
+    with pytest.raises(InvalidValue):
+        read_text("x", type_, text)
+    assert read_text("x", list[Decimal], "[1e400]") == [Decimal("1e400")]
+
+
 def test_validator_names_its_limit_as_a_duration_is_typed():
     with pytest.raises(InvalidValue, match=r"less than or equal to 30d\."), refusals_of("kept"):
         MaxValueValidator(timedelta(days=30))(timedelta(days=60))
@@ -253,7 +260,7 @@ TYPED = {
     datetime: "2030-12-24 18:30+01:00",
     Priority: "2",
     set[Decimal]: '[1, 4.50, "2"]',
-    list[date]: "2030-12-24\t12/25/2030",
+    list[date]: '["2030-12-24", "12/25/2030"]',
     tuple[time, timedelta]: '["18:30", 60]',
     dict[Carrier, Location]: '{"UPS": {"x": "1"}}',
     Site: '{"max_items": 5, "sale": {"price": 9.90}, "tags": ["a"]}',

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.contrib import admin
-from django.contrib.auth.models import Permission, User
+from django.contrib.auth.models import Group, Permission, User
 
 from dref_django import DRef, Flag
 from dref_django.admin import flags, settings
@@ -56,6 +56,21 @@ def test_nothing_is_cut_off_on_a_phone(owner, request, language):
     for page in ("settings/", "settings/tearoom.price/change/", "flags/", "flags/tearoom.checkout/change/"):
         assert owner.visit(REFS + page) == 200
         assert owner.page.evaluate(TOO_WIDE) == [], page
+
+
+def test_groups_that_were_ticked_survive_the_next_search(owner):
+    Group.objects.bulk_create(Group(name=f"Team {number:03}, EMEA") for number in range(300))
+    CHECKOUT.roll_out(groups=["gone"])
+    owner.visit(f"{REFS}flags/tearoom.checkout/change/")
+    for number in (298, 299):
+        owner.page.evaluate("document.querySelector('.dref-groups [type=search]').select()")
+        owner.page.call("Input.insertText", text=f"m {number}")
+        owner.page.wait_for(f"document.querySelector('[name=add-groups]:not(:checked)')?.value.includes('{number}')")
+        owner.page.click("[name=add-groups]:not(:checked)")
+        owner.page.wait_for(f"document.querySelector('#dref-sentence').textContent.includes('{number}')")
+    owner.press(SUBMIT)
+    assert CHECKOUT.rollout.get().groups == {"gone", "Team 298, EMEA", "Team 299, EMEA"}
+    assert not owner.complaints
 
 
 def test_changes_a_price_and_flags_and_takes_each_back(owner, pictures, tmp_path):

@@ -8,6 +8,7 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.options import ConfiguredRole
+from dref_django.core.process import serving
 
 logger = logging.getLogger("dref_django")
 
@@ -19,6 +20,7 @@ def join(alias: str) -> None:
     """
     if conf.is_test_run():
         return
+    serving.note_begun()
     try:
         backend = backends.get_backend(alias)
         if (

@@ -18,7 +18,7 @@ OPERATORS_MODULES = ("consumers", "health", "limits", "locks", "logs", "presence
 OPERATORS_MODULES += ("schedules", "series", "tabs")
 OWNERS_TEMPLATES = ("editor", "editor_actions", "flag", "flags", "history", "page", "ref", "remove", "search")
 OWNERS_TEMPLATES += ("editor_errors", "last_change", "live_list", "no_rows", "settings", "settings_list")
-OWNERS_TEMPLATES += ("sheet_errors",)
+OWNERS_TEMPLATES += ("flag_groups", "sheet_errors")
 FROM_DJANGO = {"Delete", "Home", "No", "Save", "Search", "Yes", "and", "or"}
 """Django translates these. A copy in our catalogs would replace its words on the whole site."""
 KEYWORDS = DEFAULT_KEYWORDS | {"gettext_lazy": None, "gettext_noop": None, "pgettext_lazy": ((1, "c"), 2)}

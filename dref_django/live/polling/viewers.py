@@ -5,7 +5,6 @@ Each join or leave changes that version. A member that expires does not, so a co
 
 from __future__ import annotations
 
-import json
 from typing import Any, Final, NamedTuple
 
 from django.utils.crypto import salted_hmac
@@ -13,12 +12,15 @@ from django.utils.crypto import salted_hmac
 from dref_django.backends.base import Backend
 from dref_django.backends.flows import Flow
 from dref_django.core.process import lifecycle
+from dref_django.live.protocol.json_view import to_json, view_of
+from dref_django.live.rendering.parts import Part
 from dref_django.live.sources.rooms import VIEWERS, value_of
 from dref_django.locks.presence import read_room
 
 LONGEST: Final = 15.0
 """The most seconds for which a copy is used. Processes of releases before 0.14 do not change the version."""
 MAX_ROOMS: Final = 10_000
+MAX_TEXTS: Final = 8
 
 
 class Viewers(NamedTuple):
@@ -27,6 +29,15 @@ class Viewers(NamedTuple):
     """Identifies the value. It is keyed, or a page that shows only the count could test guesses of the names."""
     version: int
     until: float
+    texts: dict[str, str]
+    """The JSON that pages get, by watched name. After a join, all pages of the room ask for the same."""
+
+    def text_of(self, name: str) -> str:
+        if (text := self.texts.get(name)) is None:
+            text = to_json(Part.named(name).of(self.value))
+            if len(self.texts) < MAX_TEXTS:
+                self.texts[name] = text
+        return text
 
 
 class ViewersCache:
@@ -48,9 +59,9 @@ class ViewersCache:
         """Reads the room's members and remembers them. `version` must have been read first."""
         now = self._clock()
         members, seconds = yield from read_room(room)
-        value = value_of(VIEWERS + room, members)
-        digest = salted_hmac("dref_django.live.viewers", json.dumps(value), algorithm="sha256").hexdigest()
-        found = Viewers(value, digest, version, now + min(seconds, LONGEST))
+        value = view_of(value_of(VIEWERS + room, members))
+        digest = salted_hmac("dref_django.live.viewers", to_json(value), algorithm="sha256").hexdigest()
+        found = Viewers(value, digest, version, now + min(seconds, LONGEST), {})
         if now >= self._next_cleanup:
             self._next_cleanup = now + LONGEST
             self._rooms = {name: each for name, each in self._rooms.copy().items() if each.until > now}

@@ -10,6 +10,7 @@ from django.utils.translation import gettext, gettext_noop, pgettext
 TEXTS: Final = (
     gettext_noop("reconnecting, values as of {since}"),
     gettext_noop("values may be old since {since}"),
+    gettext_noop("Reload"),
     gettext_noop("{label}, the last {window}"),
     gettext_noop("no values yet"),
     gettext_noop("now {value}, lowest {lowest}, highest {highest}"),

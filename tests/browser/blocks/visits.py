@@ -37,7 +37,11 @@ window.heard = async (name) => {
   return new Promise((told) => { const stop = watch(`dref.changed:${name}`, ({ version }) => told(version, stop())); });
 };
 window.WebSocket = class extends WebSocket {
-  constructor(...given) { super(...given); this.addEventListener("message", ({ data }) => frames_.push(data)); }
+  constructor(...given) {
+    super(...given);
+    window.socket_ = this;
+    this.addEventListener("message", ({ data }) => frames_.push(data));
+  }
 };
 """
 

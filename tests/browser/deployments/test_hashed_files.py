@@ -23,3 +23,15 @@ def test_blocks_and_charts_work(site, visit, settings, tmp_path):
     page.wait_for_text("#text", "second")
     page.wait_for("Boolean(document.querySelector('dref-chart').chart?.plot)")
     assert not page.complaints
+
+
+def test_script_that_imports_another_url_shares_the_pages_connection(site, visit, settings):
+    settings.DREF_POLICY = "dref_django.live.policy.AsRendered"
+    page = visit("{% dref changed %}")
+    page.evaluate("void (window.first = socket_)")
+    page.evaluate("import('/static/dref_django/dref.js?another').then((module) => void (window.dref = module))")
+    page.evaluate("void dref.watch('changed', (value) => (window.seen = value))")
+    change(site)
+    page.wait_for("window.seen === 1")
+    assert page.evaluate("[socket_ === first, dref.status.state]") == [True, "connected"]
+    assert page.evaluate("document.querySelector('dref-value') instanceof dref.DRefElement")

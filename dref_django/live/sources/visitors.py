@@ -1,4 +1,4 @@
-"""Evaluates flags for the visitor of a websocket or event stream, with what `MIDDLEWARE` sets on a request.
+"""Evaluates flags for the visitor of a live page, in its language and with what `MIDDLEWARE` sets on a request.
 
 Most websockets skip `MIDDLEWARE`, so that a page view passes it only once. It runs after all if the function in
 `DREF_VISITOR_ATTRIBUTES` looks for an attribute that the request lacks, and again after each recheck if it has set that
@@ -7,11 +7,13 @@ attribute.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from copy import copy
 from typing import Any, Final, NoReturn
 
 from django.core.handlers.asgi import ASGIRequest
+from django.utils import translation
 
 from dref_django.live.access import handshake, tenants
 from dref_django.live.access.logins import Login
@@ -79,6 +81,8 @@ class PageVisitor:
         """What `_used` was at the last recheck."""
         self._visitor: Visitor | None = None
         """The visitor, cached with its groups and attributes until the user is reloaded."""
+        self._language = ""
+        """The language of the page for which `_visitor` was made, or "" for that of the connection."""
 
     def change_user(self, user: Any) -> None:
         self._user = user
@@ -87,31 +91,41 @@ class PageVisitor:
         if self._login.request is not None:  # a middleware that has admitted the visitor before may do so again
             self._may_run_middleware = True
 
-    async def decide(self, flag: Flag) -> Decision | None:
-        """Returns whether the flag is on for the visitor, or None if that needs `MIDDLEWARE`, which is failing."""
-        if self._visitor is None:
+    async def decide(self, flag: Flag, language: str = "") -> Decision | None:
+        """Returns whether the flag is on for the visitor, or None if that needs `MIDDLEWARE`, which is failing.
+
+        `language` is that of the request that has rendered the flag's tag, if it is known.
+        """
+        if self._visitor is None or language != self._language:
+            self._language = language
             self._visitor = self._new_visitor()
         visitor = self._visitor
-        if tenants.current.get() is None:
-            decision = await flag.aexplain(visitor)
-        else:  # the visitor's groups are in the tenant's schema
-            decision = await in_thread(flag.explain, visitor)
+        with translation.override(language) if language else nullcontext():
+            if tenants.current.get() is None:
+                decision = await flag.aexplain(visitor)
+            else:  # the visitor's groups are in the tenant's schema
+                decision = await in_thread(flag.explain, visitor)
         if not (isinstance(visitor, _ProvisionalVisitor) and visitor.needs_middleware):
             return decision
         self._visitor = None  # also if the middleware fails, since other flags may not need it
         if not await self._run_middleware():
             return None
-        return await self.decide(flag)
+        return await self.decide(flag, language)
 
     def _new_visitor(self) -> Visitor:
         scope = {**self._scope, "user": self._user}
         passed = self._login.request
         self._used = passed
         if self._may_run_middleware and (passed is None or passed is self._outdated):
-            return _ProvisionalVisitor(_bare_request(scope, passed), passed)
+            return _ProvisionalVisitor(self._in_language(_bare_request(scope, passed)), passed)
         if passed is None:
-            return RequestVisitor(request_of(scope))
-        return RequestVisitor(_whole_request(scope, passed))
+            return RequestVisitor(self._in_language(request_of(scope)))
+        return RequestVisitor(self._in_language(_whole_request(scope, passed)))
+
+    def _in_language(self, request: Any) -> Any:
+        if self._language:
+            request.LANGUAGE_CODE = self._language
+        return request
 
     async def _run_middleware(self) -> bool:
         """Gives the login a new request that has passed `MIDDLEWARE`, or else logs why that is not possible.
@@ -131,12 +145,33 @@ class PageVisitor:
         return True
 
 
+class PollVisitors:
+    """The visitor of one poll, in the languages of its page."""
+
+    def __init__(self, request: Any) -> None:
+        self._request = request
+        self._visitors: dict[str, Visitor] = {}
+
+    @contextmanager
+    def speaking(self, language: str) -> Iterator[object]:
+        """Activates `language`, and yields a visitor whose request has it. "" stands for the poll's own language."""
+        if not language:
+            yield self._request
+            return
+        if language not in self._visitors:
+            request = copy(self._request)
+            request.LANGUAGE_CODE = language
+            self._visitors[language] = RequestVisitor(request)
+        with translation.override(language):
+            yield self._visitors[language]
+
+
 def _is_lasting(name: str) -> bool:
     """Whether a request's attribute is never a reason to run the middleware.
 
-    Visitors look for "auth" in every request, and private names are usually caches.
+    Visitors look for "auth" in every request, and `copy()` looks for special methods.
     """
-    return name == "auth" or name.startswith("_")
+    return name == "auth" or name.startswith("__")
 
 
 def _bare_request(scope: Mapping[str, Any], earlier: Any) -> _BareRequest:

@@ -31,6 +31,10 @@ def optional(request):
     return {"company": getattr(request, "parent_company", None) or request.user.last_name}
 
 
+def private(request):
+    return {"company": getattr(request, "_company", None)}
+
+
 def of_session(request):
     return {"company": request.session["cart"]}
 
@@ -123,6 +127,18 @@ async def test_changed_attribute_arrives_with_a_recheck(ann, opened, install, li
     companies = ["acme"]
     install(lambda request, get_response: setattr(request, "company", companies[-1]) or get_response(request))
     rights = await opened(ann, lenient, where={"company": "acme"})
+    async with socket(ann, **claim) as client:
+        assert await first_value(client, rights) is True
+        companies.append("other")
+        await client.until(NAME, False)
+
+
+@with_any_claim
+async def test_attribute_with_a_private_name_arrives_and_changes(ann, opened, install, limits, claim):
+    limits(RECHECK=0.05)
+    companies = ["acme"]
+    install(lambda request, get_response: setattr(request, "_company", companies[-1]) or get_response(request))
+    rights = await opened(ann, private, where={"company": "acme"})
     async with socket(ann, **claim) as client:
         assert await first_value(client, rights) is True
         companies.append("other")

@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 from django.core.paginator import Paginator
 from django.template import TemplateSyntaxError
+from django.utils import timezone
 
 from dref_django import Counter, Flag, track
 from dref_django.tags.mistakes import warn_once
@@ -106,14 +107,23 @@ def test_timed_block_follows_a_foreign_key(caplog, settings):
     assert "does not follow" in caplog.text
 
 
-@pytest.mark.parametrize("name", ["beta", "dref.flag:beta", "dref.presence:desk"])
-@pytest.mark.parametrize(("every", "warns"), [("", True), ("every=5", False)])
-def test_block_that_would_miss_changes_asks_for_a_timer(name, every, warns, caplog):
-    Flag("beta").roll_out(percent=100)
-    render("{% dref_block name " + every + " %}{% if_flag 'beta' %}{% endif_flag %}{% enddref_block %}", name=name)
-    assert ("Add every=" in caplog.text) is warns
+@pytest.mark.parametrize("name", ["dref.presence:desk", "dref.series:sales?window=1h"])
+@pytest.mark.parametrize(("every", "seconds"), [("", 5), ("every=30", 30)])
+def test_block_on_a_room_or_series_is_timed(name, every, seconds):
+    (state,) = states(render("{% dref_block 'changed' name " + every + " %}{% enddref_block %}", name=name))
+    assert (state["every"], len(state["refs"])) == (seconds, 1)
 
 
-def test_block_on_a_flag_without_a_rollout_gets_no_warning(caplog):
-    render("{% dref_block sale %}{% if_flag sale %}{% endif_flag %}{% enddref_block %}", sale=Flag("sale"))
-    assert "every=" not in caplog.text
+@pytest.mark.parametrize("name", ["beta", "dref.flag:beta", Flag("beta")], ids=["name", "result", "flag"])
+def test_block_on_a_flag_follows_its_rules_without_a_timer(name):
+    (state,) = states(render("{% dref_block name %}{% if_flag 'beta' %}{% endif_flag %}{% enddref_block %}", name=name))
+    assert [each["name"] for each in state["refs"]] == ["dref.changed:beta", "dref.changed:dref.rollout\x1fbeta"]
+    assert "every" not in state
+
+
+@pytest.mark.parametrize("rule", ["start", "until"])
+def test_block_on_a_flag_is_due_when_its_rollout_starts_or_ends(rule):
+    beta = Flag("beta")
+    beta.roll_out(percent=100, **{rule: timezone.now() + timedelta(hours=1)})
+    (state,) = states(render("{% dref_block beta %}{% enddref_block %}", beta=beta))
+    assert state["every"] == pytest.approx(3600, abs=60)

@@ -274,7 +274,7 @@ def test_history_of_an_equal_value_reads_like_the_other_rows(superuser):
 def test_reset_says_so_and_does_not_deny_the_history(superuser):
     ShopSettings.price.set(Decimal(7))
     page = superuser.post(SHOP, Form(superuser.get(SHOP)).data | {"reset:till.price": "on"}, follow=True)
-    assert [str(message) for message in page.context["messages"]] == ["Price <net> was reset to its default."]
+    assert [str(message) for message in page.context["messages"]] == ["“Price <net>” was reset to its default."]
     for address in (f"{ROOT}settings/till.price/change/", f"{change_url('till.price')}?json=1"):
         text = text_of(superuser.get(address))
         assert "The default applies." in text
@@ -336,5 +336,7 @@ def test_viewer_sees_values_and_changes_nothing(client_of):
 
 
 def test_search_finds_parts_of_names_and_labels(superuser):
-    assert "till.banner" in dict(superuser.get(ROOT, {"q": "BANNER"}).context["others"])
-    assert "till.price" in dict(superuser.get(ROOT, {"q": "<net>"}).context["others"])
+    for address in (ROOT, f"{ROOT}settings/"):
+        for text, found in (("L.BANNER", "banner"), ("<net>", "price")):
+            assert found in text_of(superuser.get(address, {"q": text})).partition("<tbody")[2].lower()
+    assert "Nothing matches “no such”." in text_of(superuser.get(f"{ROOT}settings/", {"q": "no such"}))

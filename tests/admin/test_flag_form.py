@@ -96,7 +96,8 @@ def test_entries_survive_a_colleagues_change_and_do_not_undo_it(owner, flag):
 def test_off_says_that_the_edited_rules_were_not_saved(owner, flag, percent):
     flag.roll_out(percent=10)
     (message,) = said(save(owner, {"percent": percent, "state": "off"}))
-    assert "is off for everybody; suspended: 10 %. Your changes to the rules were not saved." in message
+    assert message.startswith("Your changes to the rules were not saved.")
+    assert message.endswith("is off for everybody; suspended: 10 %.")
     assert LogEntry.objects.get().change_message == "Rollout suspended"
 
 

@@ -42,7 +42,7 @@ def main() -> None:
         client = Client()
         client.force_login(User.objects.create_superuser("root"))
         pages: dict[str, dict[str, str]] = {"first": {}, "in the middle": {"after": names[COUNT // 2]}}
-        pages["by prefix"] = {"q": "shop.n0999"}
+        pages["by prefix"] = {"prefix": "shop.n0999"}
         samples = {"Django's groups on PostgreSQL, first": sampled("/admin/auth/group/")}
         for alias in ("redis", "postgres"):
             for page, query in pages.items():

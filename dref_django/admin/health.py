@@ -41,12 +41,12 @@ def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
         find_loss(backend)  # if the backend is down already, nothing is changed
         with (
             action.recorded(f"backend {layout.using}", "Accepted another store"),
-            after_first_change("The data loss may have been accepted. Run `manage.py dref accept` to be sure."),
+            after_first_change("The data loss may have been accepted. Run `manage.py dref accept` to finish."),
         ):
             loss = accept(backend, request.POST.get("store", ""))
+            settle_owner(layout.using)  # also without a loss: an earlier attempt may have ended before this line
             if loss is None:
                 raise NothingDone
-            settle_owner(layout.using)
     except NothingDone:
         return action.not_done(_("There is nothing to accept any more."), messages.INFO)
     except Conflict as error:

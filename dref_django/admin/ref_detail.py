@@ -19,9 +19,10 @@ from dref_django.exceptions import CounterOverflow, DRefError, InvalidName, Inva
 from dref_django.inputs.scalars import with_plain_lines
 from dref_django.live.protocol.json_view import view_of
 from dref_django.live.rendering import render
+from dref_django.monitoring.ref_fields import without_rows
 from dref_django.refs import catalog
-from dref_django.refs.declared import known_ref
-from dref_django.refs.internal import decode_or_fail, has_default, help_text_of, label_of
+from dref_django.refs.declared import declared_ref, known_ref
+from dref_django.refs.internal import choices_of, decode_or_fail, has_default, help_text_of, label_of
 from dref_django.rollouts.flag import Flag, flag_for, running_rollout
 
 from . import flags, rights
@@ -36,6 +37,7 @@ from .sparkline import sparkline
 
 LEAST_ROWS: Final = 4
 """The minimum height, in lines, of the text area in which a value is edited as JSON."""
+ROW_IS_GONE: Final = "Nothing was changed, because the row of this value no longer exists."
 
 
 def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
@@ -50,6 +52,8 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     is_posted_as_value = "version" in request.POST and "seen" not in request.POST
     if flag is not None and not is_posted_as_value:
         return flags.page(layout, request, flag, ref)
+    if ref is not None and without_rows({name: ref.version}, layout.using):
+        return _leftover(layout, request, ref)
     is_whole = ("json" in request.GET and layout.is_inspector) or "value" in request.POST
     sheet = None if is_whole else _sheet(layout, name)
     if request.method == "POST":
@@ -63,6 +67,16 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     if ref is None:
         return layout.missing(name)
     return _show(layout, ref, name, sheet=sheet, conflict=sheet is not None and sheet.is_contested)
+
+
+def _leftover(layout: Layout, request: HttpRequest, ref: catalog.StoredRef) -> HttpResponse:
+    """Shows the value of a ref field whose row is gone. It can only be deleted."""
+    if ref.version == ABSENT:
+        return layout.missing(ref.name)
+    if request.method == "POST":
+        rights.demand(rights.may_change(request, layout.entry))
+        return layout.current_action.not_done(ROW_IS_GONE, messages.ERROR)
+    return _show(layout, ref, ref.name, is_leftover=True, editable=False, has_default=False)
 
 
 def _permitted_name(layout: Layout, request: HttpRequest, object_id: str) -> str:
@@ -120,6 +134,8 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         "name": name,
         "stored_name": catalog.label(name),
         "help_text": "" if declared is None else help_text_of(declared),
+        "is_of_row": declared is not None and declared_ref(name, layout.using) is None,
+        "choices": [] if declared is None else list(choices_of(declared)),
         "ref": ref,
         "version": 0 if ref is None else ref.version,
         "pretty": "" if ref is None else _pretty(ref),
@@ -213,10 +229,11 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
     title = _title(layout, name)
     page = layout.url("change", object_id=name)
     action = layout.action(title, page)
-    resets = _has_default(layout, name)
+    ref = _find(layout, name)
+    orphan = None if ref is None else without_rows({name: ref.version}, layout.using).get(name)
+    resets = orphan is None and _has_default(layout, name)
     is_allowed = rights.may_change(request, layout.entry) if resets else rights.may(request, rights.DELETE)
     rights.demand(is_allowed and not is_reserved(name))
-    ref = _find(layout, name)
     after = page if resets else layout.list_url()
     # An undeclared flag is deleted with its rules. Deleting only its value would resume the rollout.
     flag = flag_for(name, layout.using)
@@ -246,8 +263,12 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
                 flag.rollout.delete()
                 last_step = after_first_change(f"The rollout of {ref.label!r} was deleted. Repeat the deletion.", name)
             with last_step:
-                if not catalog.remove(name, expect=seen, using=layout.using):
-                    raise NothingDone
+                if orphan is None:
+                    is_done = catalog.remove(name, expect=seen, using=layout.using)
+                else:
+                    is_done = orphan._replace(version=seen).delete()
+            if not is_done:
+                raise NothingDone
     except NothingDone:
         return _overtaken(action)
     action.back = after

@@ -15,6 +15,7 @@ from dref_django.inputs.languages import language_of_formats
 from dref_django.live.rendering import render
 from dref_django.live.rendering.parts import classes_at
 from dref_django.monitoring import undeclared
+from dref_django.monitoring.ref_fields import without_rows
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names, declared_ref, known_ref
 from dref_django.refs.internal import label_of
@@ -76,7 +77,11 @@ def _find(layout: Layout, search: Search, prefix: str, only_undeclared: bool) ->
     def read(after: str) -> tuple[list[catalog.StoredRef], str]:
         refs, cursor = catalog.page(prefix, after, size, using=using)
         refs = [ref for ref in refs if search.matches(ref.label, labels.get(ref.name, ""))]
-        return undeclared.among(refs, using=using) if only_undeclared else refs, cursor
+        if only_undeclared:
+            unused = {ref.name for ref in undeclared.among(refs, using=using)}
+            unused.update(without_rows({ref.name: ref.version for ref in refs}, using))
+            refs = [ref for ref in refs if ref.name in unused]
+        return refs, cursor
 
     return search.scan(read, lambda ref: ref.name, PAGE)
 

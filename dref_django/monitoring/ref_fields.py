@@ -5,15 +5,17 @@ A model with a ref field has imported `fields` at start-up, so no requests race 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
 
 from dref_django.backends import Backend
+from dref_django.refs.declared import declared_ref
 
 if TYPE_CHECKING:
     from dref_django.fields import DRefField
+    from dref_django.fields.lifecycle.orphans import Orphan
 
 
 def _has_ref_fields() -> bool:
@@ -31,6 +33,17 @@ def all_fields() -> list[DRefField[Any]]:
 def fields_of(using: str) -> list[DRefField[Any]]:
     """Returns the ref fields whose values are in the backend `using`."""
     return [field for field in all_fields() if field.ref_using == using]
+
+
+def without_rows(versions: Mapping[str, int], using: str) -> dict[str, Orphan]:
+    """Returns, by name, the values of ref fields whose rows are gone. `versions` has the stored names to look at."""
+    fields = fields_of(using)
+    if not fields:
+        return {}
+    from dref_django.fields.lifecycle import orphans
+
+    found = (orphan for field in fields for orphan in orphans.among(field, versions))
+    return {orphan.name: orphan for orphan in found if declared_ref(orphan.name, using) is None}
 
 
 def settle_owner(using: str) -> None:

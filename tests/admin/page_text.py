@@ -16,3 +16,8 @@ def words(response):
 
 def text_of(response: Any) -> str:
     return str(response.content.decode())
+
+
+def said(response):
+    """The messages that a page shows."""
+    return [str(each) for each in response.context["messages"]]

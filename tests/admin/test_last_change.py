@@ -122,10 +122,11 @@ class TestOnMemory:
         assert hits.history() == []
         assert "changes too often" in caplog.text
 
-    def test_rows_undeclared_refs_and_live_pages_begin_no_history(self):
+    def test_undeclared_refs_and_live_pages_begin_no_history(self):
         views = Article.objects.create().views.name
-        assert dref("set", views, "3").code == dref("set", "fees.other", "3", "--new").code == 0
-        async_to_sync(writes.put)("fees.fee", "default", "3")
+        assert dref("set", "fees.other", "3", "--new").code == 0
+        for name in (views, "fees.fee"):
+            async_to_sync(writes.put)(name, "default", "3")
         assert [catalog.records(name) for name in (views, "fees.other", "fees.fee")] == [[], [], []]
 
     def test_last_change_of_a_flag_needs_the_permission_for_flags(self, owner, client_of):

@@ -48,7 +48,7 @@ def test_each_page_shows_a_failure(superuser):
     log.append(1)
     consume(log, raise_errors=False)
     assert "FAILING" in superuser.get(LIST, {"q": "ord"}).text
-    assert "No name begins with this" in superuser.get(LIST, {"q": "rders"}).text
+    assert "FAILING" in superuser.get(LIST, {"q": "RDERS"}).text
     for url in (LOG, CONSUMER):
         assert "cannot bill 1" in superuser.get(url).text
 

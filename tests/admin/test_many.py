@@ -60,9 +60,13 @@ def test_first_page_reads_few_of_them(
     page = superuser.get(ROOT)
     stored = [row["ref"].name for row in page.context["rows"] if row["ref"].version]
     assert stored[0] == "shop.n000000"
-    assert ("shop.", f"{ROOT}?q=shop.") in page.context["branches"]
+    assert ("shop.", f"{ROOT}?prefix=shop.") in page.context["branches"]
     assert len(stored) <= sum(len(reply.page) for batch in batches for reply in batch.replies) < COUNT / 100
     following = superuser.get(page.context["following"])
     assert following.context["rows"][0]["ref"].name == f"shop.n{len(stored):06}"
-    leaf = superuser.get(ROOT, {"q": "shop.n09999"})
+    leaf = superuser.get(ROOT, {"prefix": "shop.n09999"})
     assert len(leaf.context["rows"]) == 10
+    page = superuser.get(ROOT, {"q": "N099999"})
+    while page.context["stopped_early"] and not page.context["rows"]:
+        page = superuser.get(page.context["following"])
+    assert [row["ref"].name for row in page.context["rows"]] == ["shop.n099999"]

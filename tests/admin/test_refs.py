@@ -54,8 +54,8 @@ class TestList:
     def test_search_by_prefix(self, superuser: Client) -> None:
         for name in ("shop.a", "shop.b", "other"):
             Counter(name).set(1)
-        assert names(superuser.get(ROOT, {"q": "shop."})) == ["shop.a", "shop.b"]
-        assert "No name begins with this" in text_of(superuser.get(ROOT, {"q": "x"}))
+        assert names(superuser.get(ROOT, {"prefix": "shop."})) == ["shop.a", "shop.b"]
+        assert "No name begins with this" in text_of(superuser.get(ROOT, {"prefix": "x"}))
 
     def test_empty_page_does_not_say_that_nothing_is_stored(self, superuser, monkeypatch):
         Counter("visits").set(1)
@@ -64,18 +64,19 @@ class TestList:
             Counter(f"a{number}", group="dref.own").set(1)
         monkeypatch.setattr("dref_django.admin.ref_list.PAGE", 1)
         monkeypatch.setattr("dref_django.refs.catalog.SCANS_PER_PAGE", 1)
-        assert "The search continues" in text_of(superuser.get(ROOT, {"q": "dref.own"}))
+        monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", 0)
+        assert "None found so far." in text_of(superuser.get(ROOT, {"prefix": "dref.own"}))
 
     def test_tree_of_prefixes(self, superuser: Client) -> None:
         for name in ("a", "shop.site.visitors", "shop.site.buyers", "shop.cart", "users/1", "users/2", "shop.", "z"):
             Counter(f"tree.{name}").set(1)
-        assert ("tree.", f"{ROOT}?q=tree.") in superuser.get(ROOT).context["branches"]
-        assert superuser.get(ROOT, {"q": "tree."}).context["branches"] == [
-            ("shop.", f"{ROOT}?q=tree.shop."),
-            ("users/", f"{ROOT}?q=tree.users%2F"),
+        assert ("tree.", f"{ROOT}?prefix=tree.") in superuser.get(ROOT).context["branches"]
+        assert superuser.get(ROOT, {"prefix": "tree."}).context["branches"] == [
+            ("shop.", f"{ROOT}?prefix=tree.shop."),
+            ("users/", f"{ROOT}?prefix=tree.users%2F"),
         ]
-        assert [name for name, _ in superuser.get(ROOT, {"q": "tree.shop."}).context["branches"]] == ["site."]
-        crumbs = superuser.get(ROOT, {"q": "tree.shop.site."}).context["crumbs"]
+        assert [name for name, _ in superuser.get(ROOT, {"prefix": "tree.shop."}).context["branches"]] == ["site."]
+        crumbs = superuser.get(ROOT, {"prefix": "tree.shop.site."}).context["crumbs"]
         assert [name for name, _ in crumbs] == ["all", "tree.", "shop.", "site."]
 
     def test_pages_show_every_name_once(self, superuser: Client, any_backend: Backend) -> None:
@@ -117,8 +118,8 @@ class TestOne:
         anything("mood").set({"happy": [1, 2]})
         assert '{\n  "happy": [\n    1,' in unescape(text_of(superuser.get(change_url("mood"))))
 
-    def test_absent_is_404(self, superuser: Client) -> None:
-        assert superuser.get(change_url("nothing")).status_code == 404
+    def test_absent_leads_to_the_list(self, superuser: Client) -> None:
+        assert "“nothing” does not exist." in text_of(superuser.get(change_url("nothing"), follow=True))
         assert superuser.get(change_url("x" * 300)).status_code == 404
 
     def test_change_is_kept_and_traced(self, client_of: ClientOf) -> None:

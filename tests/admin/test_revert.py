@@ -1,13 +1,15 @@
 """Revert never undoes more than its row shows."""
 
 from dataclasses import dataclass
+from decimal import Decimal
 
 import pytest
 
 from dref_django import Counter, DRef, Flag
 from dref_django.admin import flags
 from dref_django.testing import isolate
-from tests.admin.conftest import change_url
+from tests.admin.conftest import ROOT, change_url
+from tests.admin.page_text import said
 from tests.management.conftest import dref
 
 pytestmark = pytest.mark.django_db
@@ -56,16 +58,30 @@ def test_what_was_counted_since_is_kept(superuser, row):
     assert (offers(before), offers(after)) == ([True, False], [False, False])
     for page in (before, after):
         answer = revert(superuser, page, row)
-        assert answer.status_code == 409
-        assert f'"errornote">{REASON}' in answer.text
+        assert said(answer) == [REASON]
     assert vouchers.get() == 510
+
+
+def test_revert_after_a_colleague_s_change_leads_back_to_the_setting_s_input(client_of):
+    class Stall:
+        price = DRef("stall.price", Decimal(20), history=5)
+
+    Stall.price.set(Decimal(21))
+    Stall.price.set(Decimal(22))
+    pricer = client_of("pricer")
+    page = pricer.get(f"{ROOT}settings/stall.price/change/")
+    Stall.price.set(Decimal(23))
+    answer = revert(pricer, page, 0)
+    assert said(answer) == ["Somebody else has changed this in the meantime, so your change was not saved."]
+    assert "JSON" not in answer.text
+    assert Stall.price.get() == 23
 
 
 def test_undeclared_integer_may_be_a_counter(superuser):
     for value in (1, 2, 3):
         Counter("elsewhere", history=5).set(value)
     page = superuser.get(change_url("elsewhere"))
-    assert revert(superuser, page, 1).status_code == 409
+    assert said(revert(superuser, page, 1)) == [REASON]
 
 
 @pytest.mark.parametrize(

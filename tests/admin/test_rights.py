@@ -85,11 +85,11 @@ def test_changes_need_the_csrf_token(superuser: Client) -> None:
 @override_settings(ROOT_URLCONF=__name__)
 def test_site_of_the_projects_own(superuser: Client) -> None:
     Counter("visits").set(1)
-    page = superuser.get("/backstage/dref_django/ref/?q=visits")  # other tests' refs may fill the first page
+    page = superuser.get("/backstage/dref_django/ref/?prefix=visits")  # other tests' refs may fill the first page
     assert page.status_code == 200
     text = page.content.decode()
     assert '"/backstage/dref_django/ref/locks/"' in text
-    assert '"/backstage/dref_django/ref/visits/change/"' in text
+    assert '"/backstage/dref_django/ref/visits/change/?' in text
     assert '"/admin/' not in text
 
 

@@ -4,7 +4,6 @@ import pytest
 
 from dref_django import DRef, Flag
 from dref_django.admin import ref_list
-from dref_django.monitoring import undeclared
 from dref_django.refs import catalog
 from dref_django.rollouts.flag import flag_for
 from tests.admin.conftest import ROOT, change_url
@@ -37,7 +36,7 @@ def test_lists_leave_out_declared_refs_and_rows(superuser, old_flags, monkeypatc
     assert "on for 10" in dref("list", "old.", "--undeclared", "--values").out
 
     monkeypatch.setattr(ref_list, "PAGE", 1)
-    monkeypatch.setattr(undeclared, "MAX_SCANS", 1)
+    monkeypatch.setattr(ref_list, "SCAN_SIZE", 2)
     found = []
     url = superuser.get(ROOT).context["filters"]["undeclared"]
     while url:

@@ -213,8 +213,11 @@ class AddCommand(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         name = confirmed_name(options, self.stderr)
-        with acting(f"{user_name()} (shell)"):
-            total = catalog.add(name, options["amount"], using=options["using"])
+        try:
+            with acting(f"{user_name()} (shell)"):
+                total = catalog.add(name, options["amount"], using=options["using"])
+        except InvalidValue as error:
+            raise CommandError(str(error), returncode=exits.USAGE) from error
         try:
             erase_history(name, options["using"], self.stderr)
         except (Unavailable, OutcomeUnknown) as error:  # after an error, a script would add the amount again

@@ -8,6 +8,8 @@ from django.core.management import CommandError, call_command
 from dref_django import Counter, backends
 from dref_django.backends.identity import comparison, damage
 from dref_django.core.commands import Delete
+from dref_django.fields.databases import ownership
+from tests.admin.page_text import said as said_by
 from tests.locks.outages import backend, come_back, go_down_after, refuse  # noqa: F401
 
 pytestmark = pytest.mark.django_db
@@ -49,6 +51,20 @@ def test_button_says_that_it_may_have_accepted(damaged, admin_client):
     response = admin_client.post("/admin/dref_django/ref/health/accept/", {"store": store})
     come_back(damaged)
     assert comparison.find_loss(damaged) is None
-    assert response.status_code == 503
-    assert "may have been accepted" in response.text
-    assert "Nothing was changed" not in response.text
+    (said,) = said_by(admin_client.get(response.url))
+    assert "may have been accepted" in said
+    assert "Nothing was changed" not in said
+
+
+@pytest.mark.parametrize("is_button", [False, True])
+def test_second_attempt_records_the_owner(damaged, admin_client, monkeypatch, is_button):
+    settled = []
+    monkeypatch.setattr(ownership, "settle", settled.append)
+    go_down_after(damaged, Delete)
+    failure_of_the_command()
+    come_back(damaged)
+    if is_button:
+        admin_client.post("/admin/dref_django/ref/health/accept/", {"store": ""})
+    else:
+        call_command("dref", "accept", stdout=StringIO())
+    assert settled == ["default"]

@@ -1,0 +1,106 @@
+"""Every list has the same search: any part of a name or label, in any letter case."""
+
+import pytest
+
+from dref_django import Counter, DRef, Election, Flag, Limit, Log, Presence, Series, lock, schedule
+from dref_django.admin import ref_list, search
+from dref_django.refs import catalog
+from tests.admin.conftest import ROOT
+from tests.admin.page_text import said, words
+from tests.support.own_logs import empty_store, own_logs  # noqa: F401
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("empty_store")]
+NAME = "shop.old-checkout"
+
+
+def names(page):
+    return [row["ref"].label for row in page.context["rows"]]
+
+
+def store(*stored):
+    for name in stored:
+        catalog.put(name, 1, expect=None)
+
+
+def check_search(client, page):
+    assert NAME in words(client.get(ROOT + page, {"q": " OLD-check "}))
+    missed = words(client.get(ROOT + page, {"q": "new-check"}))
+    assert (NAME in missed, "Nothing matches “new-check”." in missed) == (False, True)
+
+
+@pytest.mark.usefixtures("own_schedules")
+@pytest.mark.parametrize(
+    ("page", "declare"),
+    [
+        ("", lambda: store(NAME)),
+        ("flags/", lambda: Flag(NAME)),
+        ("settings/", lambda: type("Stall", (), {"fee": DRef("stall.fee", 1, label=NAME)})),
+        ("logs/", lambda: Log(NAME)),
+        ("series/", lambda: Series(NAME)),
+        ("limits/", lambda: Limit(NAME, "1/s")),
+        ("schedules/", lambda: schedule(every=60, name=NAME)(lambda: None)),
+    ],
+)
+def test_list_of_declared_things(superuser, page, declare):
+    _kept = declare()
+    check_search(superuser, page)
+
+
+@pytest.mark.parametrize(
+    ("page", "hold"),
+    [
+        ("locks/", lambda: lock(NAME)),
+        ("elections/", lambda: Election(NAME).lead()),
+    ],
+)
+def test_list_of_held_things(superuser, page, hold):
+    with hold():
+        check_search(superuser, page)
+
+
+def test_list_of_rooms(superuser):
+    room = Presence(NAME)
+    room.join("ada")
+    check_search(superuser, "presence/")
+    room.leave("ada")
+
+
+def test_refs_are_found_by_group_and_label_and_among_the_undeclared(superuser):
+    fee = DRef("fee", 1, label="Postage abroad")
+    Counter("old.grp", group="g1").set(1)
+    assert names(superuser.get(ROOT, {"q": "ABROAD"})) == [fee.name]
+    assert names(superuser.get(ROOT, {"q": "g1/old"})) == ["g1/old.grp"]
+    assert names(superuser.get(ROOT, {"q": "grp", "undeclared": 1})) == ["g1/old.grp"]
+    assert "Nothing matches" in words(superuser.get(ROOT, {"q": "abroad", "undeclared": 1}))
+
+
+def test_search_that_stops_early_says_so_and_can_be_continued(superuser, monkeypatch):
+    store(*(f"zz.{number:02}.{'hit' if number % 9 == 8 else 'miss'}" for number in range(30)))
+    monkeypatch.setattr(search, "SCAN_TIME", 0)
+    monkeypatch.setattr(ref_list, "SCAN_SIZE", 7)
+    page = superuser.get(ROOT, {"q": ".HIT", "prefix": "zz."})
+    assert "The search has stopped early" in words(page)
+    assert "Nothing matches" not in words(page)
+    found = []
+    while page.context["following"]:
+        page = superuser.get(page.context["following"])
+        found += names(page)
+    assert found == ["zz.08.hit", "zz.17.hit", "zz.26.hit"]
+    assert "stopped early" not in words(page)
+
+
+def test_search_that_stops_early_offers_the_names_with_that_beginning(superuser, monkeypatch):
+    store("a", "b", "zz.last")
+    monkeypatch.setattr(search, "SCAN_TIME", 0)
+    monkeypatch.setattr(ref_list, "SCAN_SIZE", 1)
+    page = superuser.get(ROOT, {"q": "zz.l"})
+    assert names(superuser.get(page.context["by_prefix"])) == ["zz.last"]
+
+
+def test_deletion_leads_back_to_the_search(superuser):
+    store("gone.a", "gone.b", "other")
+    listed = superuser.get(ROOT, {"q": "gone", "undeclared": 1})
+    page = superuser.get(listed.context["rows"][0]["url"])
+    answer = superuser.post(page.context["removal"], {"version": page.context["version"]}, follow=True)
+    assert (names(answer), answer.context["only_undeclared"]) == (["gone.b"], True)
+    assert said(answer) == ["“gone.a” was deleted."]

@@ -29,6 +29,7 @@ from . import flags, rights
 from .actions import Action
 from .audit import NothingDone
 from .editor import Sheet
+from .flag_switch import Switch
 from .history import SUPERSEDED, changes_of, last_changes
 from .inputs import MOST_ROWS, refuse_other_kind
 from .labels import setting_labels
@@ -250,7 +251,7 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
         sheet = None if layout.is_inspector else _sheet(layout, name)
         pretty = _pretty(ref) if sheet is None else sheet.editors[0].words
         if has_rules:
-            pretty = flags.Switch(layout, request, flag, {}).words
+            pretty = Switch(layout, request, flag, {}).words
         context = {"ref": ref, "pretty": pretty, "resets": resets, "back": page}
         return layout.render("remove.html", {"title": question % {"name": title}, **context})
     if _is_superseded(layout, request, name):

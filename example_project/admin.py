@@ -5,8 +5,6 @@ The pages of refs, locks and elections need no line here: they come with `dref_d
 
 from __future__ import annotations
 
-import logging
-import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -20,11 +18,10 @@ from dref_django import DRefError
 from dref_django.admin import LiveListMixin
 from dref_django.templatetags.dref import dref
 
+from . import jobs
 from .models import Article, Order
 from .trade import make_up_a_past
 from .work import proofread
-
-logger = logging.getLogger(__name__)
 
 if TYPE_CHECKING:
     ArticleBase = admin.ModelAdmin[Article]
@@ -78,14 +75,7 @@ class ArticleAdmin(ArticleBase):
     @admin.action(description="Proofread (holds a lock for 30 seconds)", permissions=["change"])
     def proofread(self, request: HttpRequest, articles: QuerySet[Article]) -> None:
         """It outlives the request, and holds a lock: there is something to see, and to break, on the page of locks."""
-
-        def run() -> None:
-            try:
-                proofread()
-            except DRefError as error:
-                logger.warning("demo: proofreading failed: %s", error)
-
-        threading.Thread(target=run, name="demo-proofread", daemon=True).start()
+        jobs.start(proofread)
         messages.info(request, "Proofreading begins when its lock is free. The Locks page shows who holds it.")
 
 

@@ -21,15 +21,14 @@ VIEWS: Final = (4812, 3107, 2240, 1985, 1203, 866, 412, 97)
 def articles(request: HttpRequest) -> HttpResponse:
     """One query, and one round trip per ref field."""
     _make_up_readers()
-    shown = max(refs.articles_shown.peek(), 1)
+    shown = max(refs.articles_shown.get(), 1)
     rows = Article.objects.order_by("-score", "pk")[:shown]  # type: ignore[misc]
     return page(request, "articles", articles=rows)
 
 
 @require_POST
 def read(request: HttpRequest, pk: int) -> HttpResponse:
-    """Counts a view, without loading the row."""
-    Article.views.at(pk).increment()
+    get_object_or_404(Article, pk=pk).views.increment()
     return back_to("articles", request)
 
 

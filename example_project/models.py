@@ -35,13 +35,24 @@ class Product(models.Model):
     """Stock must agree with the orders, so it is a column. Likes come fast and agree with nothing: a ref field."""
 
     item = models.CharField(max_length=60, choices=Item, unique=True)
-    stock = models.IntegerField()
+    stock = models.PositiveIntegerField()
     likes = DRefCounterField(name="demo.product.{pk}.likes")
 
     objects: ClassVar[models.Manager[Product]] = models.Manager()
 
     def __str__(self) -> str:
         return Item(self.item).label
+
+
+class Delivery(models.Model):
+    arrived = models.DateTimeField(default=timezone.now)
+    item = models.CharField(max_length=60)
+    pieces = models.PositiveIntegerField()
+
+    objects: ClassVar[models.Manager[Delivery]] = models.Manager()
+
+    def __str__(self) -> str:
+        return f"{self.pieces} pieces of {Item(self.item).label}"
 
 
 class Order(models.Model):

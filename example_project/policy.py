@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, JOIN, PRESENCE, WATCH, AsRendered
+from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, WATCH, AsRendered
 
 PUBLIC = "demo."
-ROOM = "demo"
-WRITING = "demo.writing"
-"""Where a page is while somebody writes a message on it."""
 CHANGES = {(INCREMENT, "demo.clicks"), (COMPARE_AND_SET, "demo.maintenance")}
 
 
@@ -17,10 +14,6 @@ class DemoPolicy(AsRendered):
     needs_middleware = False  # the shop has no tenants
 
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
-        if action == PRESENCE:
-            return ref_name in {ROOM, WRITING}
-        if action == JOIN:
-            return ref_name == WRITING
         if (action, ref_name) in CHANGES:
             return True
         if action == WATCH and ref_name.startswith(PUBLIC):

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
 from functools import cache
 from typing import Final
 
-from django.core.validators import MaxLengthValidator, MaxValueValidator, MinLengthValidator, MinValueValidator
+from django.core.validators import (
+    DecimalValidator,
+    MaxLengthValidator,
+    MaxValueValidator,
+    MinLengthValidator,
+    MinValueValidator,
+)
 
-from dref_django import Counter, DRef, Flag, Limit, Log, Series, track
+from dref_django import Counter, DRef, Flag, Limit, Log, track
 
 from .models import Item, Order, Product
 
@@ -19,13 +26,6 @@ ARTICLES: Final = 8
 MESSAGES: Final = 30  # that a page begins with
 MESSAGE_SIZE: Final = 200  # characters
 NODE_TTL: Final = 4.0  # seconds after its last word a process counts as gone
-
-
-@dataclass(frozen=True)
-class Moods:
-    sunny: int = 0
-    cloudy: int = 0
-    stormy: int = 0
 
 
 @dataclass(frozen=True)
@@ -74,10 +74,19 @@ class Scheduled:
 
 @dataclass(frozen=True)
 class Shipping:
-    """How far the job is that ships the paid orders."""
+    """How far the job is that ships the paid orders. `deadline`: for its next report, in seconds since 1970."""
 
     done: int = 0
     total: int = 0
+    deadline: float = 0.0
+
+    @property
+    def is_running(self) -> bool:
+        return time.time() < self.deadline
+
+    @property
+    def has_died(self) -> bool:
+        return self.done < self.total and not self.is_running
 
 
 class ShopSettings:
@@ -93,7 +102,7 @@ class ShopSettings:
         Decimal("39.95"),
         label="Price of the tasting box",
         help_text="In euros.",
-        validators=[MinValueValidator(1), MaxValueValidator(1000)],
+        validators=[MinValueValidator(1), MaxValueValidator(1000), DecimalValidator(None, decimal_places=2)],
         history=20,
     )
     sold_out = DRef[set[Item]](
@@ -118,22 +127,16 @@ class ShopSettings:
 
 # The shop.
 orders_changed = track(Order, name="demo.shop.orders-changed")
-track(Product, live=["stock"], name="demo.shop.products-changed")
-orders = Counter("demo.shop.orders")
-takings = DRef("demo.shop.takings", default=Decimal("0.00"))
-revenue = Series("demo.shop.revenue", keep={"1m": "1d", "1h": "90d"}, label="Revenue in euros")
+products_changed = track(Product, live=["stock"], name="demo.shop.products-changed")
 shipping = DRef("demo.shop.shipping", default=Shipping())
-has_past = DRef("demo.shop.has-past", default=False)
 has_readers = DRef("demo.shop.has-readers", default=False)
 
 # The cluster.
 page_views = Counter("demo.page-views")
-visitors = Counter("demo.visitors")
 clicks = Counter("demo.clicks")
-maintenance = Flag("demo.maintenance", label="Closed for maintenance", help_text="Shows a banner on every page.")
+maintenance = Flag("demo.maintenance", label="Closed for maintenance", help_text="Stops orders, and shows a banner.")
 new_checkout = Flag("demo.new-checkout", label="New checkout", help_text="Try it on some visitors first.")
 """On for some visitors only; the slider on the page says for how many percent."""
-moods = DRef("demo.moods", default=Moods())
 activity = DRef[list[str]]("demo.activity", default=list, type=list[str])
 chat = Log("demo.chat", type=Message, keep=1000)
 pulse = DRef("demo.pulse", default=Pulse())

@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import logging
-import threading
-import time
 from typing import Final
 
 from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 from django.views.decorators.http import require_GET, require_POST
 
-from dref_django import DRefError, LockTimeout, lock
+from dref_django import LockTimeout, lock
 
-from . import refs
-from .pages import back_to, page
-from .views import visitor_of
-
-logger = logging.getLogger(__name__)
+from . import jobs, refs
+from .pages import back_to, page, visitor_of
 
 RIVALS: Final = ("Ada", "Bruno", "Chiara")
 STEPS: Final = 10
@@ -32,7 +26,7 @@ def contest(request: HttpRequest) -> HttpResponse:
 @require_POST
 def report(request: HttpRequest) -> HttpResponse:
     if _may_try(request):
-        _start(visitor_of(request), timeout="0s")
+        jobs.start(write_report, visitor_of(request), "0s")
     return back_to("lock", request)
 
 
@@ -40,7 +34,7 @@ def report(request: HttpRequest) -> HttpResponse:
 def rivals(request: HttpRequest) -> HttpResponse:
     if _may_try(request):
         for rival in RIVALS:
-            _start(rival, timeout="15s")
+            jobs.start(write_report, rival, "15s")
     return back_to("lock", request)
 
 
@@ -52,26 +46,14 @@ def _may_try(request: HttpRequest) -> bool:
     return False
 
 
-def _start(name: str, timeout: str) -> None:
-    """The job outlives the request. A real shop would hand it to its task queue."""
-
-    def run() -> None:
-        try:
-            _write(name, timeout)
-        except DRefError as error:
-            logger.warning("demo: the report failed: %s", error)
-
-    threading.Thread(target=run, name="demo-report", daemon=True).start()
-
-
-def _write(name: str, timeout: str) -> None:
+def write_report(name: str, timeout: str) -> None:
     try:
         with lock("demo.report", timeout=timeout, ttl="3s") as held:
             _note(f"{name} got the lock")
             for step in range(1, STEPS + 1):
                 held.check()
                 refs.report.set(refs.Report(name, 100 * step // STEPS), ttl="3s")
-                time.sleep(STEP)
+                jobs.pause(STEP)
             refs.report.delete()
             _note(f"{name} has finished")
     except LockTimeout:
@@ -79,7 +61,7 @@ def _write(name: str, timeout: str) -> None:
 
 
 def _note(what: str) -> None:
-    line = f"{timezone.now():%H:%M:%S} {what}"
+    line = f"{timezone.now():%H:%M:%S %Z} {what}"
 
     def with_line(lines: list[str]) -> list[str]:
         return [line, *lines][: refs.ACTIVITIES]

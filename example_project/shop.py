@@ -1,84 +1,88 @@
-"""The shop's dashboard, which has no script of its own, and its buttons.
-
-A button is a plain form whose view answers "204 No Content". So the browser stays where it is, and the page learns of
-the change like every other page.
-"""
+"""The shop's page and its buttons."""
 
 from __future__ import annotations
 
-import logging
-import threading
-from collections.abc import Callable
 from http import HTTPStatus
+from typing import Final
 
-from django.db import connections
 from django.db.models import Count, Sum
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404
 from django.views.decorators.http import require_GET, require_POST
 
-from dref_django import DRefError
+from dref_django import Unavailable
 
-from . import trade
-from .models import Order, Product
-from .pages import page
+from . import jobs, refs, trade
+from .models import Delivery, Item, Order, Product
+from .pages import OUTAGE, back_to, page, visitor_of
 
-logger = logging.getLogger(__name__)
-
-LATEST = 8
+LATEST: Final = 8
 
 
 @require_GET
 def dashboard(request: HttpRequest) -> HttpResponse:
-    """An ordinary view. Open pages ask it again when `orders_changed` has risen."""
+    """An ordinary view. Open pages request it again when `orders_changed` is incremented."""
     trade.make_up_a_past()
+    prices = trade.prices()
+    revenue = trade.revenue_per_hour()
+    totals = {"count": Count("pk"), "worth": Sum("total", default=0)}
     return page(
         request,
         "shop",
-        products=trade.shelf(),
+        shelf=[(product, prices[Item(product.item)]) for product in Product.objects.order_by("pk")],
+        sold_out=refs.ShopSettings.sold_out.get(),
+        delivery=Delivery.objects.last(),
         latest=Order.objects.order_by("-placed", "-pk")[:LATEST],
-        unshipped=trade.unshipped().aggregate(count=Count("pk"), worth=Sum("total", default=0)),
+        orders=Order.objects.aggregate(**totals),
+        unshipped=trade.unshipped().aggregate(**totals),
+        shipping=refs.shipping.get(),
+        revenue=revenue.items(),
+        best_hour=max(revenue.values()),
     )
 
 
 @require_POST
-def order(request: HttpRequest) -> HttpResponse:
-    trade.place_order()
-    return HttpResponse(status=HTTPStatus.NO_CONTENT)
+def buy(request: HttpRequest, pk: int) -> HttpResponse:
+    item = Item(get_object_or_404(Product, pk=pk).item)
+    try:
+        order = trade.place_order(item, visitor_of(request))
+    except trade.Refused as refusal:
+        return back_to("shop", request, f"{refusal} Nothing was ordered.", HTTPStatus.CONFLICT)
+    except Unavailable:
+        return back_to("shop", request, f"{OUTAGE} Nothing was ordered.", HTTPStatus.SERVICE_UNAVAILABLE)
+    return back_to("shop", request, f"Thank you, {order.customer}. Order {order.pk}: {item}, for €{order.total:.2f}.")
 
 
 @require_POST
-def ship(request: HttpRequest, pk: int) -> HttpResponse:
-    trade.unshipped().filter(pk=pk).update(status=Order.Status.SHIPPED)
-    return HttpResponse(status=HTTPStatus.NO_CONTENT)
+def deliver(request: HttpRequest) -> HttpResponse:
+    return back_to("shop", request, f"Delivered: {trade.deliver()}.")
 
 
 @require_POST
 def like(request: HttpRequest, pk: int) -> HttpResponse:
     get_object_or_404(Product, pk=pk).likes.increment()
-    return HttpResponse(status=HTTPStatus.NO_CONTENT)
+    return back_to("shop", request)
 
 
 @require_POST
 def rush(request: HttpRequest) -> HttpResponse:
-    return _start(trade.rush)
+    try:
+        trade.check_open()
+    except trade.Refused as refusal:
+        return back_to("shop", request, str(refusal), HTTPStatus.CONFLICT)
+    jobs.start(trade.rush)
+    return back_to("shop", request)
+
+
+@require_POST
+def ship(request: HttpRequest, pk: int) -> HttpResponse:
+    trade.unshipped().filter(pk=pk).update(status=Order.Status.SHIPPED)
+    return back_to("shop", request)
 
 
 @require_POST
 def ship_all(request: HttpRequest) -> HttpResponse:
-    return _start(trade.ship_all)
-
-
-def _start(job: Callable[[], None]) -> HttpResponse:
-    """A real shop would hand the job to its task queue."""
-
-    def run() -> None:
-        try:
-            job()
-        except DRefError as error:  # also if it runs already
-            logger.warning("demo: %s failed: %s", job.__name__, error)
-        finally:
-            connections.close_all()
-
-    threading.Thread(target=run, name="demo-shop", daemon=True).start()
-    return HttpResponse(status=HTTPStatus.NO_CONTENT)
+    if refs.shipping.get().is_running:
+        return back_to("shop", request, "Shipping is already running.", HTTPStatus.CONFLICT)
+    jobs.start(trade.ship_all)
+    return back_to("shop", request)

@@ -15,10 +15,12 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("health/", HealthView.as_view()),
     path("dref/events/", events),  # for pages that get no websocket
+    path("dref/", include("dref_django.urls")),
     path("", include("dref_django.live.ofrep")),  # for clients of OpenFeature
     path("", shop.dashboard, name="shop"),
     path("shop/", shop.dashboard),
-    path("shop/order/", shop.order, name="order"),
+    path("shop/buy/<int:pk>/", shop.buy, name="buy"),
+    path("shop/deliver/", shop.deliver, name="deliver"),
     path("shop/rush/", shop.rush, name="rush"),
     path("shop/ship/", shop.ship_all, name="ship-all"),
     path("shop/ship/<int:pk>/", shop.ship, name="ship"),
@@ -35,7 +37,7 @@ urlpatterns = [
     path("click/", views.click, name="click"),
     path("maintenance/", views.switch_maintenance, name="maintenance"),
     path("roll-out/", views.roll_out, name="roll-out"),
-    path("moods/<str:mood>/", views.vote, name="vote"),
+    path("cluster/<str:port>/", views.control_process, name="control"),
     path("say/", views.say, name="say"),
     path("make-room/", views.make_room, name="make-room"),
 ]

@@ -6,39 +6,18 @@ background, or changes the ref over the page's own connection.
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Callable
+from pathlib import Path
 
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils import timezone
 from django.views.decorators.http import require_GET, require_POST
 
-from dref_django import DRefError
+from . import control, refs
+from .pages import back_to, may_control, page, visitor_of
+from .settings import CONTROL, NAME, PORTS
 
-from . import refs
-from .pages import back_to, page
-from .rooms import VISITOR, room
-from .settings import NAME, PORTS
-
-POLICY = "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"
-ADJECTIVES = ("Amber", "Brave", "Calm", "Early", "Gentle", "Keen", "Lucky", "Merry", "Quiet", "Swift")
 SHOPPERS = ("Mia", "Pia")
 """Two visitors of the shop; at 50 percent the new checkout is for one of them."""
-ANIMALS = ("Badger", "Crane", "Finch", "Hare", "Heron", "Lynx", "Otter", "Robin", "Seal", "Wren")
-
-
-def content_security_policy(get_response: Callable[[HttpRequest], HttpResponse]) -> Callable[..., HttpResponse]:
-    """Nothing inline, nothing from elsewhere: what dref.js needs is allowed by 'self'."""
-
-    def middleware(request: HttpRequest) -> HttpResponse:
-        try:
-            response = get_response(request)
-        except DRefError as error:
-            response = HttpResponse(f"{error}\n", status=503, content_type="text/plain; charset=utf-8")
-        response["Content-Security-Policy"] = POLICY
-        return response
-
-    return middleware
 
 
 @require_GET
@@ -47,8 +26,6 @@ def cluster(request: HttpRequest) -> HttpResponse:
     return page(
         request,
         "cluster",
-        moods=[(field.name, f"{field.name} weather") for field in dataclasses.fields(refs.Moods)],
-        present=room.list(),
         truth=refs.truth.get(),
         chat=refs.chat.read(last=refs.MESSAGES),
         message_size=refs.MESSAGE_SIZE,
@@ -66,7 +43,7 @@ def shop_settings(request: HttpRequest) -> HttpResponse:
         customers=refs.ShopSettings.customers.get(),
         packing=refs.ShopSettings.packing.get(),
         is_closed=refs.maintenance.get(),
-        rollout=refs.new_checkout.rollout.peek(),
+        rollout=refs.new_checkout.rollout.get(),
         shoppers=[(name, refs.new_checkout.on(name)) for name in SHOPPERS],
     )
 
@@ -93,17 +70,6 @@ def roll_out(request: HttpRequest) -> HttpResponse:
 
 
 @require_POST
-def vote(request: HttpRequest, mood: str) -> HttpResponse:
-    def counted(moods: refs.Moods) -> refs.Moods:
-        return dataclasses.replace(moods, **{mood: getattr(moods, mood) + 1})
-
-    if mood not in {field.name for field in dataclasses.fields(refs.Moods)}:
-        raise Http404
-    refs.moods.update(counted)
-    return back_to("cluster", request)
-
-
-@require_POST
 def say(request: HttpRequest) -> HttpResponse:
     text = " ".join(request.POST.get("text", "").split())[: refs.MESSAGE_SIZE]
     if text:
@@ -117,10 +83,11 @@ def make_room(request: HttpRequest) -> HttpResponse:
     return back_to("cluster", request)
 
 
-def visitor_of(request: HttpRequest) -> str:
-    """The name that a visitor is given, for as long as the session lasts."""
-    if VISITOR not in request.session:
-        number = refs.visitors.increment()
-        animal = ANIMALS[(number + number // len(ADJECTIVES)) % len(ANIMALS)]  # a hundred names before one comes again
-        request.session[VISITOR] = f"{ADJECTIVES[number % len(ADJECTIVES)]} {animal}"
-    return str(request.session[VISITOR])
+@require_POST
+def control_process(request: HttpRequest, port: str) -> HttpResponse:
+    """Uses no ref, so that it works while the cluster has no majority."""
+    action = request.POST.get("asked")
+    if not may_control(request) or action not in control.ACTIONS or port not in PORTS:
+        raise Http404
+    control.ask(Path(CONTROL), action, port)
+    return back_to("cluster", request, f"Asked the launcher to {action} port {port}.")

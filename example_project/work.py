@@ -16,7 +16,7 @@ from django.utils import timezone
 
 from dref_django import Change, DRefError, Election, backends, lock
 
-from . import refs
+from . import jobs, refs
 
 logger = logging.getLogger(__name__)
 
@@ -89,5 +89,7 @@ class Worker:
 def proofread() -> None:
     """Half a minute of work, by one at a time; others wait for it. Raises `LockLost` when its lock is broken."""
     with lock("demo.proofreading", timeout=2 * PROOFREADING, ttl=LEASE) as held:
-        if held.lost.wait(PROOFREADING):
+        end = time.monotonic() + PROOFREADING
+        while time.monotonic() < end:
+            jobs.pause(0.2)
             held.check()

@@ -1,4 +1,6 @@
-"""Lets two of the demo's orders race for the last piece of an item, and says which stocks and errors result."""
+"""Lets two of the demo's orders race for the last piece of an item, and says which stocks, orders and errors result."""
+
+from contextlib import suppress
 
 import django
 from django.core.management import call_command
@@ -9,15 +11,20 @@ from tests.support.children import say
 
 def main():
     django.setup()
-    from example_project import refs, trade
-    from example_project.models import Item
+    from example_project import trade
+    from example_project.models import Item, Order, Product
 
     call_command("migrate", verbosity=0)
-    refs.ShopSettings.sold_out.set(set(Item) - {Item.ASSAM})
-    assam = trade.shelf().filter(item=Item.ASSAM)
+    trade.make_up_a_past()
+    teapot = Product.objects.filter(item=Item.TEAPOT)
+
+    def buy():
+        with suppress(trade.Refused):
+            trade.place_order(Item.TEAPOT, "Ann")
 
     def prepare():
-        assam.update(stock=1)
-        return [trade.place_order, trade.place_order], lambda: assam.get().stock
+        teapot.update(stock=1)
+        Order.objects.all().delete()
+        return [buy, buy], lambda: (teapot.get().stock, Order.objects.count())
 
-    say("raced", *interrupt_everywhere(prepare), trade.DELIVERY)
+    say("raced", *interrupt_everywhere(prepare))

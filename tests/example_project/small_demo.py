@@ -22,7 +22,7 @@ class SmallDemo(demo.Demo):
         server = socketserver.TCPServer(("127.0.0.1", 0), Page)
         self.ports = [server.server_address[1]]
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        self._await(self.addresses[0])
+        assert self._answers(self.addresses[0])
         return self
 
 

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import urllib.request
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 
@@ -79,9 +80,46 @@ def test_demo_opens_on_the_shop_and_earlier_addresses_answer() -> None:
         visitor = Visitor(demo.addresses[0])
         assert all("<h1>The tea shop</h1>" in visitor.load(path) for path in ("", "shop/"))
         assert re.findall(r'<a href="/(\w*)/?"', visitor.load()) == ["", "articles", "lock", "settings", "cluster"]
-        for path in ("click/", "maintenance/", "moods/sunny/", "say/", "make-room/", "articles/99/like/"):
+        for path in ("click/", "maintenance/", "say/", "make-room/", "articles/99/like/"):
             visitor.post(path)
         wait_until(lambda: visitor.post("report/") or "reached the rate" in visitor.load("lock/"), "the limit", TIMEOUT)
+
+
+def refusal(visitor: Visitor, path: str, **fields: str) -> tuple[int, str]:
+    with pytest.raises(HTTPError) as caught:
+        visitor.post(path, **fields)
+    with caught.value as answer:
+        return answer.code, answer.read().decode()
+
+
+def test_shop_says_what_came_of_an_order() -> None:
+    with Demo("memory") as demo:
+        visitor = Visitor(demo.addresses[0])
+        visitor.load()
+        assert visitor.post("shop/buy/5/").endswith(": Iron teapot, for €64.00.")
+        assert refusal(visitor, "shop/buy/5/") == (409, "Iron teapot is sold out. Nothing was ordered.")
+        visitor.post("shop/deliver/")
+        assert "Last delivery: <b>20 pieces of Iron teapot</b>" in visitor.load()
+        visitor.post("maintenance/")
+        assert refusal(visitor, "shop/buy/5/") == (409, "The shop is closed for maintenance. Nothing was ordered.")
+        assert refusal(visitor, "shop/rush/")[0] == 409
+        assert refusal(visitor, "articles/999/read/")[0] == 404
+
+
+def test_only_a_visitor_of_this_machine_with_a_csrf_token_can_stop_a_process() -> None:
+    with Demo("memory") as demo:
+        address, path = demo.addresses[0], f"cluster/{demo.ports[0]}/"
+        visitor = Visitor(address)
+        assert 'value="kill"' in visitor.load("cluster/")
+        assert refusal(visitor, path, asked="explode")[0] == 404
+        assert refusal(visitor, "cluster/1/", asked="kill")[0] == 404
+        with pytest.raises(HTTPError, match="403") as caught:
+            urllib.request.urlopen(address + path, b"asked=kill", timeout=TIMEOUT)  # noqa: S310
+        caught.value.close()
+        visitor._opener.addheaders = [("X-Forwarded-For", "192.0.2.1")]  # as a proxy on this machine would add
+        assert 'value="kill"' not in visitor.load("cluster/")
+        assert refusal(visitor, path, asked="kill")[0] == 404
+        assert list(demo.requests.iterdir()) == []
 
 
 def test_shop_gives_two_visitors_different_checkouts() -> None:

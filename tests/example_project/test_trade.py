@@ -11,7 +11,7 @@ from tests.support.forked import Python
 pytestmark = pytest.mark.trial
 
 
-def test_the_second_order_for_the_last_piece_gets_one_of_the_next_delivery(postgres_server, tmp_path):
+def test_last_piece_is_sold_once(postgres_server, tmp_path):
     with new_database(postgres_server.url) as database:
         url = "postgres://{USER}:{PASSWORD}@{HOST}:{PORT}/{NAME}".format(**database)
         environment = {
@@ -23,6 +23,6 @@ def test_the_second_order_for_the_last_piece_gets_one_of_the_next_delivery(postg
         }
         program = "from tests.example_project.last_piece import main; main()"
         with Conversation(Python(program, env=environment)) as demo:
-            stocks, errors, delivery = demo.hears("raced")
+            results, errors = demo.hears("raced")
     assert errors == []
-    assert stocks == [delivery - 1]
+    assert [tuple(result) for result in results] == [(0, 1)]

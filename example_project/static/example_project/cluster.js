@@ -1,7 +1,6 @@
-/* The parts of the cluster's page that are more than an element of dref.js: bars, lists, the map of processes. */
+/* The parts of the cluster's page that are more than an element of dref.js: the chat, and the map of processes. */
 
-import { follow, join, leave, watch } from "../dref_django/dref.js";
-import "./forms.js";
+import { follow, watch } from "../dref_django/dref.js";
 
 const find = (id) => document.getElementById(id);
 
@@ -13,30 +12,13 @@ function make(tag, text = "", ...children) {
   return element;
 }
 
-/** Whoever has begun a message is in a room of its own, which all pages count. */
-let isWriting = false;
-function tell(writes) {
-  if (writes === isWriting) return;
-  isWriting = writes;
-  (writes ? join : leave)("demo.writing").catch(console.warn);
-}
-find("text").addEventListener("input", ({ target }) => tell(target.value !== ""));
-find("text").addEventListener("blur", () => tell(false));
-
-watch("demo.moods", (moods) => {
-  const most = Math.max(1, ...Object.values(moods));
-  for (const bar of document.querySelectorAll("[data-mood]")) {
-    bar.style.inlineSize = `${(100 * moods[bar.dataset.mood]) / most}%`;
-  }
-});
-
 const log = find("log");
 log.scrollTop = log.scrollHeight;
 
 function showMessage(message, { gap }) {
   const atEnd = log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
   const line = message
-    ? make("li", "", make("b", message.by), " ", make("time", message.at), make("span", message.text))
+    ? make("li", "", make("b", message.by), " ", make("time", `${message.at} UTC`), make("span", message.text))
     : make("li", gap ? "Some messages are no longer available." : "A message cannot be shown.");
   find("silence")?.remove();
   find("chat").append(line);
@@ -45,10 +27,6 @@ function showMessage(message, { gap }) {
 
 // After the last message that the server has rendered; if there was none, all that have come since.
 follow("demo.chat", showMessage, { after: find("chat").lastElementChild?.dataset.position, last: Infinity });
-
-watch("dref.presence:demo", ({ members }) => {
-  find("here").replaceChildren(...Object.keys(members).map((name) => make("li", name)));
-});
 
 watch("demo.truth", (facts) => {
   find("truth").replaceChildren(...Object.entries(facts).map(([name, fact]) => make("li", `${name} `, make("b", fact))));

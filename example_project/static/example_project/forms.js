@@ -1,7 +1,12 @@
-/* Sends forms in the background, or over the page's own connection. The page hears of the change through the ref. */
+/* Sends forms in the background, or over the page's own connection, and shows the answer. Live tags show the change. */
 
 import { compareAndSet, DRefError, increment, status, watch } from "../dref_django/dref.js";
 
+const TIMEOUT = 15000; // milliseconds
+const NOT_SENT = "Not sent: this page's process is down. Start it again, or use another port.";
+const NO_ANSWER = "No answer from this page's process. Check whether it worked before you try again.";
+
+const answer = document.getElementById("answer");
 const shop = { closed: false, version: 0 };
 
 /** What a form with that `data-change` does over the page's own connection. */
@@ -9,6 +14,11 @@ const changes = {
   click: () => increment("demo.clicks"),
   maintenance: () => compareAndSet("demo.maintenance", shop.version, !shop.closed),
 };
+
+function tell(text, isGood = false) {
+  answer.textContent = text;
+  answer.classList.toggle("bad", !isGood);
+}
 
 /** Returns whether that settled it; else the form is posted. */
 async function settled(name) {
@@ -18,24 +28,34 @@ async function settled(name) {
     return true;
   } catch (error) {
     if (!(error instanceof DRefError)) throw error;
-    // Else somebody was faster, or the page will show what came of it.
+    if (error.code === "outcome-unknown") tell(NO_ANSWER);
     return error.code !== "forbidden" && error.code !== "unavailable";
   }
 }
 
-for (const form of document.querySelectorAll("form:not([data-reload])")) {
-  form.addEventListener("submit", async (event) => {
-    event.preventDefault();
-    if (await settled(form.dataset.change)) return;
-    const body = new FormData(form);
-    for (const field of form.querySelectorAll("input:not([type=hidden])")) {
-      field.value = "";
-      field.dispatchEvent(new Event("input"));
-    }
-    const response = await fetch(form.action, { method: "POST", body, headers: { "X-Requested-With": "fetch" } });
-    if (!response.ok) location.reload();
-  });
+async function post(form, button) {
+  const body = new FormData(form, button);
+  const wasDown = status.state === "reconnecting";
+  try {
+    const headers = { "X-Requested-With": "fetch" };
+    const response = await fetch(form.action, { method: "POST", body, headers, signal: AbortSignal.timeout(TIMEOUT) });
+    const isOurs = response.headers.get("Content-Type")?.startsWith("text/plain");
+    tell(isOurs ? await response.text() : `That failed with status ${response.status}. Reload the page.`, response.ok);
+    const { text } = form.elements;
+    if (response.ok && text?.value === body.get("text")) form.reset();
+  } catch (error) {
+    // A process that died or froze during the request may have saved the change.
+    tell(wasDown && error.name !== "TimeoutError" ? NOT_SENT : NO_ANSWER);
+  }
 }
+
+// On the document, because blocks add forms.
+document.addEventListener("submit", async (event) => {
+  event.preventDefault();
+  tell("");
+  if (!(await settled(event.target.dataset.change))) await post(event.target, event.submitter);
+});
+answer.addEventListener("click", () => tell(""));
 
 watch("demo.maintenance", (closed, { version, deleted }) => {
   Object.assign(shop, { closed, version: deleted ? 0 : version });

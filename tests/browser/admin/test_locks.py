@@ -25,7 +25,6 @@ from tests.browser.admin.staff import (
     proofread,
 )
 from tests.browser.chrome import Chrome
-from tests.browser.demo.presence import is_here
 
 SEES_REFS: Final = {SUPERUSER, "viewer", "changer"}
 SEES_LOCKS: Final = SEES_REFS | {"breaker"}
@@ -83,12 +82,11 @@ def test_deposed_leader_is_followed_by_another_term(demo: Demo, chrome: Chrome) 
 def test_presence_shows_who_has_the_dashboard_open_and_health_what_the_back_end_says(
     demo: Demo, chrome: Chrome
 ) -> None:
-    with chrome.page() as visitor, logged_in(chrome, demo, "viewer") as staff:
-        visitor.open(f"{demo.addresses[-1]}cluster/")
-        name = visitor.text("label[for=text]").removeprefix("Say something as ")
-        visitor.wait_for(is_here(name))  # the others are pages of earlier tests, which are leaving
+    with logged_in(chrome, demo, SUPERUSER) as visitor, logged_in(chrome, demo, "viewer") as staff:
+        visitor.page.open(f"{demo.addresses[-1]}cluster/")
+        visitor.page.wait_for(f"document.querySelector('#here').textContent.includes('{SUPERUSER}')")
         room = awaited(staff, f"{REFS}presence/", "demo", 1, "0")
-        assert name in room[2].split(", ")
+        assert "1" in room[2].split(", ")  # the key of that user; the others are pages of earlier tests
         staff.visit(f"{REFS}health/")
         assert staff.texts(".dref-state") == ["READY"]
         assert {"read latency", "listener of this process"} <= set(staff.texts(".dref-facts dt"))

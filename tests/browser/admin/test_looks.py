@@ -67,7 +67,7 @@ def test_pages_have_no_fault_and_fit_their_window(
     hold_up_a_consumer(demo, request)
     with logged_in(chrome, demo, SUPERUSER) as staff, chrome.page() as another:
         another.open(f"{demo.addresses[0]}cluster/")
-        another.wait_for("document.querySelectorAll('#here li').length > 0")
+        another.wait_for("document.querySelector('#here').textContent.includes('guests')")
         staff.visit(change_page(SHOWN))
         for number in HISTORY:
             staff.fill("#dref-value", str(number))

@@ -1,5 +1,7 @@
 """The dashboard before axe-core: light, dark, on a phone, connected and not."""
 
+import re
+
 import pytest
 
 from example_project.demo import Demo, Visitor
@@ -15,7 +17,7 @@ def demo(get_demo: GetDemo) -> Demo:
     visitor.load()
     visitor.post("click/")
     visitor.post("say/", text="Good morning")
-    if 'id="banner" hidden' in visitor.load():
+    if re.search('id="banner"[^>]* hidden', visitor.load()):
         visitor.post("maintenance/")  # its banner is to be seen
     return started
 

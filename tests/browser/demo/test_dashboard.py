@@ -85,17 +85,6 @@ def test_flag_switched_on_one_page_switches_the_others(demo: Demo, chrome: Chrom
         watching.wait_for(f"document.querySelector('#maintenance').getAttribute('aria-checked') === '{checked}'")
 
 
-def test_field_of_a_typed_value_moves_and_the_bar_follows(demo: Demo, chrome: Chrome) -> None:
-    with chrome.page() as voting, chrome.page() as watching:
-        opened(voting, demo.addresses[-1])
-        opened(watching, demo.addresses[0])
-        before, other = number(watching, "#sunny"), number(watching, "#stormy")
-        voting.click("[action$='moods/sunny/'] button")
-        watching.wait_for_text("#sunny", f"{before + 1:,}")
-        assert number(watching, "#stormy") == other
-        watching.wait_for("parseFloat(document.querySelector('[data-mood=sunny]').style.inlineSize) > 0")
-
-
 def test_page_comes_back_with_the_right_value_after_its_connection_was_cut(demo: Demo, chrome: Chrome) -> None:
     with TcpProxy("127.0.0.1", demo.ports[0]) as proxy, chrome.page() as page:
         opened(page, proxy.through(demo.addresses[0]))
@@ -170,7 +159,7 @@ def test_message_on_one_page_appears_in_the_chat_of_another(chrome: Chrome, get_
         saying.click(".say button")
         for page in (hearing, saying):
             page.wait_for_text("#chat li:last-child span", text)
-        assert saying.evaluate("document.querySelector('#text').value") == ""
+        saying.wait_for("document.querySelector('#text').value === ''")
 
 
 def test_page_changes_only_what_the_policy_lets_it(chrome: Chrome, get_demo: GetDemo) -> None:
@@ -200,18 +189,6 @@ def test_buttons_of_the_page_need_no_request_while_it_is_connected(chrome: Chrom
         page.click("#maintenance")
         page.wait_for_text("#shop", {"open": "closed", "closed": "open"}[shop])
         assert not page.complaints
-
-
-def test_page_says_how_many_are_writing(chrome: Chrome, get_demo: GetDemo) -> None:
-    demo = get_demo("redis")
-    with chrome.page() as writing, chrome.page() as watching:
-        opened(writing, demo.addresses[-1])
-        opened(watching, demo.addresses[0])
-        writing.evaluate("document.querySelector('#text').focus()")
-        writing.call("Input.insertText", text="Hm")
-        watching.wait_for_text("#writing", "1")
-        writing.evaluate("document.querySelector('#text').blur()")
-        watching.wait_for_text("#writing", "0")
 
 
 def test_report_is_written_once_at_a_time(chrome: Chrome, get_demo: GetDemo) -> None:
@@ -266,7 +243,7 @@ def test_pictures_of_the_cluster(chrome: Chrome, get_demo: GetDemo, pictures: Pa
         opened(page, demo.addresses[0])
         for another in (second, third):
             opened(another, demo.addresses[-1])
-        page.wait_for("document.querySelectorAll('#here li').length >= 3")
+        page.wait_for("document.querySelector('#here').textContent.match(/guests: (\\d+)/)?.[1] >= 3")
         page.evaluate(
             "(() => { const real = Date.now, start = real(); Date.now = () => start + 8 * (real() - start); })()"
         )
@@ -275,7 +252,6 @@ def test_pictures_of_the_cluster(chrome: Chrome, get_demo: GetDemo, pictures: Pa
             visitor.post("say/", text=text)
             for _ in range(step * 3 % 5 + 1):
                 visitor.post("click/")
-            visitor.post(f"moods/{('sunny', 'sunny', 'cloudy')[step % 3]}/")
             visitor.load()
             page.wait_for("!window.drawnAt || Date.now() - window.drawnAt > 6000")
             page.evaluate("void (window.drawnAt = Date.now())")
@@ -298,3 +274,5 @@ def test_rollout_reaches_an_open_page(get_demo: GetDemo, chrome: Chrome) -> None
         for percent, checkout in (("100", "new"), ("0", "old")):
             visitor.post("roll-out/", percent=percent)
             page.wait_for(f"document.querySelector('#checkouts').innerText.includes('You see the {checkout} checkout')")
+            page.wait_for(f"document.querySelector('#checkouts').innerText.includes('Mia sees the {checkout}')")
+            page.wait_for_text("[for=percent]", f"New checkout for {percent} %")

@@ -5,7 +5,6 @@ import pytest
 from example_project.demo import Demo, Visitor
 from tests.browser.chrome import Chrome, Page
 from tests.browser.conftest import GetDemo
-from tests.browser.demo.presence import is_here
 from tests.support.patience import PATIENCE
 
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
@@ -39,16 +38,19 @@ def test_leader_is_killed_and_its_pages_and_the_others_are_right_again(
         orphan.open(demo.addresses[number] + "cluster/")
         for page in (other, orphan):
             page.wait_for(LIVE)
-        visitor = orphan.text("label[for=text]").removeprefix("Say something as ")
-        other.wait_for(is_here(visitor))
 
-        demo.kill(number)
+        other.click(f"[aria-label='Kill port {old}']")
+        other.wait_for_text("#answer", f"Asked the launcher to kill port {old}.")
+        demo.supervise()
         orphan.wait_for(LOST)
+        orphan.evaluate("void (document.querySelector('#text').value = 'Anybody there?')")
+        orphan.click(".say button")
+        orphan.wait_for("document.querySelector('#answer').textContent.startsWith('Not sent')")
+        assert orphan.evaluate("document.querySelector('#text').value") == "Anybody there?"
         assert orphan.text("dref-status").startswith("connection lost, values as of ")
         clicks = clicked(demo, ports.index(rest[0]), other)  # missed by the orphan
         other.wait_for(leader_among(rest))
         other.wait_for(role_is(old, "gone"))
-        other.wait_for(f"!{is_here(visitor)}")
 
         demo.restart(number)
         orphan.wait_for(LIVE, 2 * PATIENCE)
@@ -57,7 +59,6 @@ def test_leader_is_killed_and_its_pages_and_the_others_are_right_again(
         assert orphan.text("dref-status") == "live"
         for page in (other, orphan):
             page.wait_for(role_is(old, "follower"))
-            page.wait_for(is_here(visitor))
 
 
 @pytest.mark.parametrize("backend", ["postgres", "raft", "redis"])

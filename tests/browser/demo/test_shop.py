@@ -3,22 +3,31 @@
 import re
 import struct
 from decimal import Decimal
+from urllib.error import HTTPError
 
 import pytest
 
 from example_project.demo import Visitor
 from example_project.people import OWNER
 from tests.browser.admin.staff import SUBMIT, logged_in
-from tests.browser.demo.accessibility import DRAWN, LIVE, faults
+from tests.browser.demo.accessibility import LIVE, faults
 
 FIRST_ROW = "document.querySelector('#latest tbody tr')"
-STOCK = "[...document.querySelectorAll('#shelf td.money')].map((cell) => cell.textContent).join()"
+TEAPOTS = "document.querySelector('#product-5 .stock').innerText.trim()"
 
 
 def opened(page, address):
     page.open(address)
-    page.wait_for(f"{LIVE} && {DRAWN}")
+    page.wait_for(LIVE)
     return page
+
+
+def shopper(address):
+    """Returns a visitor of the open shop. Other tests may have closed it."""
+    visitor = Visitor(address)
+    if not re.search('id="banner"[^>]* hidden', visitor.load()):
+        visitor.post("maintenance/")
+    return visitor
 
 
 def money(text):
@@ -27,28 +36,32 @@ def money(text):
 
 
 def bars(page):
-    return page.evaluate("document.querySelector('#revenue').chart.plot.data[1].map(Number)")
+    return page.evaluate(
+        "[...document.querySelectorAll('#revenue title')].map((bar) => bar.textContent.split(' ').pop())"
+    )
 
 
-def test_order_on_one_page_moves_counters_table_and_chart_of_another(demo, chrome):
+def test_last_teapot_is_sold_once_and_another_page_follows(demo, chrome):
+    shopper(demo.addresses[0])
     with chrome.page() as ordering, chrome.page() as watching:
         opened(watching, demo.addresses[0])
         opened(ordering, demo.addresses[-1])
-        assert watching.evaluate("[...document.scripts].map(({ src }) => src.split('/').pop())") == ["dref.js"]
-        assert len([bar for bar in bars(watching) if bar]) >= 20
+        assert len([bar for bar in bars(watching) if money(bar)]) >= 20
         orders, unshipped = int(watching.text("#orders")), int(watching.text("#unshipped"))
-        takings, newest = money(watching.text("#takings")), watching.evaluate(f"{FIRST_ROW}.id")
-        drawn = "document.querySelector('#revenue').chart.plot.data[1].join()"
-        before = watching.evaluate(drawn)
-        stock = watching.evaluate(STOCK)
+        takings, before = money(watching.text("#takings")), bars(watching)
+        assert watching.evaluate(TEAPOTS) == "1"
 
-        ordering.click("#order")
-        watching.wait_for(f"{FIRST_ROW}.id !== '{newest}'")
+        ordering.click("#product-5 .buy")
+        ordering.wait_for("document.querySelector('#answer').textContent.endsWith('Iron teapot, for €64.00.')")
         watching.wait_for_text("#orders", str(orders + 1))
         watching.wait_for_text("#unshipped", str(unshipped + 1))
-        watching.wait_for_text("#takings", f"{takings + money(watching.text('#latest tbody .money')):,}")
-        watching.wait_for(f"{drawn} !== '{before}'")
-        watching.wait_for(f"{STOCK} !== '{stock}'")
+        watching.wait_for_text("#takings", f"€{takings + 64:,}")
+        assert bars(watching) != before
+        watching.wait_for(f"{TEAPOTS} === 'sold out'")
+        assert not watching.complaints
+        watching.click("#product-5 .buy")
+        watching.wait_for_text("#answer", "Iron teapot is sold out. Nothing was ordered.")
+        watching.click("#answer")
 
         likes = int(watching.text("#shelf button dref-value"))
         ordering.click("#shelf button")
@@ -56,7 +69,7 @@ def test_order_on_one_page_moves_counters_table_and_chart_of_another(demo, chrom
 
         watching.click("#latest tbody button")
         ordering.wait_for(f"{FIRST_ROW}.querySelector('.badge') !== null")
-        assert not [*watching.complaints, *ordering.complaints]
+        assert not ordering.complaints
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1100), ("dark", 320)])
@@ -65,20 +78,19 @@ def test_page_fits_its_window_and_is_accessible(chrome, get_demo, scheme, width)
         page.look(width=width, height=900, scheme=scheme)
         opened(page, get_demo("memory").addresses[0])
         assert page.evaluate(f"document.documentElement.scrollWidth <= {width}"), "it scrolls sideways"
-        assert page.evaluate("document.querySelector('#order').getBoundingClientRect().bottom") < 600, "below the fold"
+        assert page.evaluate("document.querySelector('.buy').getBoundingClientRect().bottom") < 600, "below the fold"
         assert faults(page) == []
 
 
 def test_job_moves_its_bar_and_the_pictures_of_the_readme_are_taken(chrome, get_demo, pictures):
     demo = get_demo("redis")
-    visitor = Visitor(demo.addresses[-1] + "shop/")
-    visitor.load()
+    visitor = shopper(demo.addresses[-1])
     with chrome.page() as page:
         opened(page, demo.addresses[0])
-        visitor.post("ship/")
-        page.wait_for("Number(document.querySelector('#total').textContent) > 0")
-        for _ in range(3):
-            visitor.post("order/")
+        visitor.post("shop/ship/")
+        page.wait_for("Number(document.querySelector('#total')?.textContent) > 0")
+        for product in (1, 2, 4):
+            visitor.post(f"shop/buy/{product}/")
         page.wait_for("document.querySelector('#shipping progress').position === 1")
         page.wait_for("document.querySelector('#unshipped').textContent <= 3")
         for scheme, width in (("light", 1200), ("dark", 1200), ("light", 390)):
@@ -120,13 +132,22 @@ def test_featured_article_is_marked_on_another_page(chrome, get_demo):
 
 def test_owner_changes_the_settings_and_an_open_page_follows(chrome, get_demo, pictures):
     demo = get_demo("memory")
+    visitor = shopper(demo.addresses[0])
     with chrome.page() as page, logged_in(chrome, demo, OWNER) as owner:
         page.open(demo.addresses[0] + "settings/")
         page.wait_for(LIVE)
         owner.visit("")
         owner.press(".model-refsettings th a")
         owner.fill("[name='/demo.settings.packing']", "500 ms")
-        owner.page.click("[value='Iron teapot']")
+        owner.page.click("[value='Sencha, 100 g']")
         owner.page.screenshot(pictures / "owner.png")
+        owner.fill("[name='/demo.settings.tasting-box']", "39.999")
         owner.press(SUBMIT)
-        page.wait_for(r"/Iron teapot[^]*0\.5 s/.test(document.querySelector('#values').innerText)")
+        assert "2 decimal places" in owner.texts(".errorlist")[0]
+        owner.fill("[name='/demo.settings.tasting-box']", "39.99")
+        owner.press(SUBMIT)
+        page.wait_for(r"/Sencha[^]*0\.5 s/.test(document.querySelector('#values').innerText)")
+    assert visitor.load().count('<span class="low">sold out') == 1
+    with pytest.raises(HTTPError, match="409") as refusal:
+        visitor.post("shop/buy/3/")
+    refusal.value.close()

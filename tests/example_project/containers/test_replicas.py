@@ -46,6 +46,7 @@ def test_replicas_behind_one_name_are_one_cluster(stage: ReplicaStage) -> None:
     orders = admin_orders(replicas[1])
     assert "Tea shop" in orders
     assert "action-select" in orders, "the list has rows before anybody has opened the shop"
+    assert not reads(replicas[0], 'value="kill"'), "only the demo's launcher can stop a process"
     say(replicas[0], "hello, all of you")
     assert all(reads(replica, "hello, all of you") for replica in replicas)
 

@@ -44,3 +44,39 @@ print(*asyncio.run(watchable(Policy(), HeldRights(Policy(), "default", None), Pe
 @pytest.mark.usefixtures("redis_server", "tenants_database")
 def test_only_shared_tables_are_live():
     assert run_python(PROGRAM).split() == ["dref.column:auth.group.1.name"]
+
+
+FIELDS = """
+import django
+from django.conf import settings
+settings.configure(
+    INSTALLED_APPS=["dref_django"],
+    DATABASES={"default": {"ENGINE": "django_pgschemas.postgresql"}},
+    DREF_BACKEND="memory",
+    DREF_FIELD_NAMESPACE="dref_django.fields.names.by_schema",
+)
+django.setup()
+from unittest import mock
+import pytest
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+from django.db import models
+from django.test import override_settings
+from dref_django.fields import DRefCounterField
+
+class Article(models.Model):
+    id = models.AutoField(primary_key=True)
+    views = DRefCounterField()
+    class Meta:
+        app_label = "dref_django"
+
+with pytest.raises(ImproperlyConfigured, match="get_current_schema"):
+    Article.views.at(1).get()
+with override_settings(DREF_FIELD_NAMESPACE=None), mock.patch.object(apps, "is_installed", "django_pgschemas".__eq__):
+    print(*[message.id for message in django.core.checks.run_checks(tags=["dref"]) if message.obj is Article])
+"""
+
+
+@pytest.mark.skipif(find_spec("django_pgschemas") is None, reason="it is installed only beside Django 5.2")
+def test_ref_fields_need_a_namespace_function_of_the_project():
+    assert run_python(FIELDS).split() == ["dref.E125"]

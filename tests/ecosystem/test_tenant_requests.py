@@ -4,7 +4,7 @@ from textwrap import dedent
 
 import pytest
 
-from tests.ecosystem.tenant_site import example, tenant_site
+from tests.ecosystem.tenant_site import BY_SCHEMA, tenant_site
 
 START = """
 import asyncio, threading
@@ -21,8 +21,7 @@ BOTH_WAYS = pytest.mark.parametrize("first", ["upload", "download"])
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory, redis_server, postgres_server):
-    function = example("docs/guide/tenants.md", "Ref fields")
-    with tenant_site(tmp_path_factory.mktemp("site"), redis_server.url, postgres_server.url, function) as site:
+    with tenant_site(tmp_path_factory.mktemp("site"), redis_server.url, postgres_server.url, BY_SCHEMA) as site:
         yield lambda program: site.run(START + dedent(program))
 
 

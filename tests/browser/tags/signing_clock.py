@@ -2,6 +2,9 @@
 
 import pytest
 
+HOUR = 3600
+"""Seconds for which a token for anybody lasts."""
+
 
 @pytest.fixture
 def now(monkeypatch):

@@ -11,7 +11,7 @@ from dref_django import Counter, DRef, Flag, Series
 from dref_django.live.policy import AsRendered
 from dref_django.testing import isolate
 from tests.browser.site import AllButSecrets, serving
-from tests.browser.tags.signing_clock import now  # noqa: F401
+from tests.browser.tags.signing_clock import HOUR, now  # noqa: F401
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -50,7 +50,7 @@ def test_each_tag_renews_its_right_through_the_view_that_rendered_it(site, chrom
         page.evaluate(ADD_FRAGMENT)
         Counter("n").set(1)
         page.wait_for_text("#n", "1")
-        now[0] += AsRendered.max_age + 1
+        now[0] += HOUR + 1
         wait_until(lambda: "/fragment/" in site.refreshes, "the page to ask for new rights", PATIENCE)
         page.wait_for(LIVE)
         site.context["job"].set({"done": 2})
@@ -69,11 +69,56 @@ def test_page_stays_stale_when_its_view_refuses(site, chrome, now):
         page.open(site.address)
         page.wait_for(LIVE)
         site.before = lambda request: HttpResponseForbidden()
-        now[0] += AsRendered.max_age + 1
+        now[0] += HOUR + 1
         page.wait_for(STALE)
         site.context["changed"].increment()
         wait_until(lambda: len(site.refreshes) > 1, "the page to ask again", PATIENCE)
         assert page.evaluate("[n.textContent, n.dataset.drefStale]") == ["0", "forbidden"]
+
+
+def test_page_renews_from_its_first_address_after_a_script_has_changed_it(site, chrome, now):
+    site.body = '{% dref changed id="n" %}'
+    site.before = lambda request: HttpResponse("<!doctype html>") if request.path == "/dialog/" else None
+    with chrome.page() as page:
+        page.open(site.address + "secret/")
+        page.wait_for(LIVE)
+        assert page.evaluate("n.dataset.view ?? null") is None
+        page.evaluate("history.pushState(null, '', '/dialog/')")
+        now[0] += HOUR + 1
+        wait_until(lambda: "/secret/" in site.refreshes, "the page to ask for new tokens", PATIENCE)
+        site.context["changed"].increment()
+        page.wait_for_text("#n", "1")
+
+
+def test_personal_token_is_renewed_before_it_expires(site, chrome, now, monkeypatch):
+    monkeypatch.setattr("dref_django.tags.rights.signed_rights.personal_renewal", lambda: 0.3)
+    site.body = '{% dref changed id="n" %}'
+    site.before = lambda request: request.session.update({"cart": 1})
+    with chrome.page() as page:
+        page.open(site.address)
+        page.wait_for(LIVE)
+        page.evaluate("denials = 0; document.addEventListener('dref:error', () => denials++)")
+        for _ in range(3):  # the first token lasts two seconds
+            now[0] += 1
+            goal = len(site.refreshes) + 2
+            wait_until(lambda: len(site.refreshes) >= goal, "a renewal", PATIENCE)  # noqa: B023
+        assert page.evaluate("denials") == 0
+        site.before = lambda request: HttpResponseForbidden()
+        now[0] += 3
+        page.wait_for(STALE)
+
+
+def test_view_that_has_dropped_a_value_is_not_asked_again_before_the_next_renewal(site, chrome):
+    site.body = "{% dref changed %}"
+    renew_twice = """(async () => {
+      const { renew } = await import("/static/dref_django/dref-rights.js");
+      const rights = new Map([["gone", { right: "s:r600:time:signature", view: "/list/" }]]);
+      for (const _ of [1, 2]) await renew(["gone"], rights, "|");
+    })()"""
+    with chrome.page() as page:
+        page.open(site.address)
+        page.evaluate(renew_twice)
+        assert site.refreshes == ["/list/"]
 
 
 def open_by_post(page, site):
@@ -91,7 +136,7 @@ def test_response_to_a_post_renews_only_the_tokens_of_other_views(site, chrome, 
     with chrome.page() as page:
         open_by_post(page, site)
         page.evaluate(ADD_FRAGMENT)
-        now[0] += AsRendered.max_age + 1
+        now[0] += HOUR + 1
         wait_until(lambda: "/fragment/" in site.refreshes, "the page to ask for new tokens", PATIENCE)
         assert set(site.refreshes) == {"/fragment/"}
         page.wait_for("warned.includes('response to a POST') && own.dataset.drefStale === 'forbidden'")

@@ -12,7 +12,7 @@ from dref_django.live.policy import AsRendered
 from dref_django.testing import isolate
 from dref_django.tracking import columns
 from tests.browser.site import serving
-from tests.browser.tags.signing_clock import now  # noqa: F401
+from tests.browser.tags.signing_clock import HOUR, now  # noqa: F401
 from tests.live.columns.conftest import database  # noqa: F401
 from tests.live.columns.models import LIVE as COLUMNS
 from tests.live.columns.models import Agent, Ticket
@@ -126,7 +126,7 @@ def test_json_parts_and_a_late_maximum_follow_and_reveal_nothing_else(visit):
 def test_tokens_of_attributes_and_maximums_are_renewed(visit, now):  # noqa: F811
     visit.live["RECHECK"] = 0.1
     page = visit("<tr><td><b " + BADGE + "></b>{% dref_progress t.stock max=t.total %}")
-    now[0] += AsRendered.max_age + 1
+    now[0] += HOUR + 1
     wait_until(lambda: visit.site.refreshes, "the page to ask for new tokens", PATIENCE)
     Ticket.objects.update(status="yes", total=100)
     wait_for_classes(page, "badge", "good")

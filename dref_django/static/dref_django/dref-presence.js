@@ -172,6 +172,10 @@ export function start(core, polls) {
 
   if (!customElements.get("dref-presence")) customElements.define("dref-presence", DRefPresence);
 
+  addEventListener("online", () => {
+    retryAt = 0;
+    plan();
+  });
   addEventListener("pagehide", () => {
     isLeft = true;
     update();

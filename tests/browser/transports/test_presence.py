@@ -5,6 +5,19 @@ import pytest
 from tests.browser.transports.test_polling import STATE, Site, database, open_live, redis  # noqa: F401
 
 NAME = "<i>bob</i>"
+# Moves the page's clock forward, and notes when the server has renewed a visit.
+SKIP = """{
+  const now = Date.now, real = fetch;
+  Date.now = () => now() + 16000;
+  window.isRenewed = false;
+  window.fetch = async (url, options) => {
+    const asked = JSON.parse(options.body ?? options.headers["DRef-Poll"] ?? "{}");
+    const response = await real(url, options);
+    if (asked.visits && Object.values((await response.clone().json()).visits)[0] > 15) isRenewed = true;
+    return response;
+  };
+  dispatchEvent(new Event("online"));
+}"""
 
 
 @pytest.mark.parametrize(("server", "transport"), [("gunicorn", "poll"), ("uvicorn", "websocket")])
@@ -31,6 +44,9 @@ def test_visitors_see_each_other_come_and_go(chrome, database, redis, server, tr
         ann.wait_for_text("#own", f"{NAME}ann")
         member = "[own.querySelector('b').title, own.querySelector('b').getAttribute('onclick')]"
         assert ann.evaluate(member) == [NAME, "{name}"]
+
+        ann.evaluate(SKIP)
+        ann.wait_for("isRenewed", timeout=10)
 
         bob.evaluate("document.querySelectorAll('dref-presence').forEach((each) => each.remove())")
         ann.wait_for_text("#count", "1", timeout=10)

@@ -52,7 +52,7 @@ def roll_out(client, name):
 def save_settings(client, name):
     owner = type(name.title(), (), {"fee": DRef(name, 1)})
     url = f"{ROOT}settings/{owner.__module__}.{owner.__name__}/form/"
-    return Post(url, Form(client.get(url)).edited({"Fee": "2"}), lambda: owner.fee.get())
+    return Post(url, Form(client.get(url)).edited({"Fee": "2"}), lambda: (owner, owner.fee.get()))
 
 
 def save_json(client, name):

@@ -10,16 +10,13 @@ from typing import Any
 from django.db import DatabaseError, models
 
 from dref_django import backends
-from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.caught_errors import raise_if_fatal
-from dref_django.core.commands import Delete, Reply
-from dref_django.core.names import HISTORY_SUFFIX
+from dref_django.core.commands import Reply
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.fields import row_origin, row_state
 from dref_django.fields.databases import ownership
 from dref_django.fields.mirror import markers
 from dref_django.fields.row_state import Edited, Staged
-from dref_django.refs.history import journal
 
 from . import early_writes
 from .orphans import existing
@@ -38,8 +35,8 @@ def delete(writes: list[PendingWrite], *, keeps_all: bool) -> None:
     try:
         writes = _owned(writes)
         keep_on_instances(writes, keeps_all=keeps_all)
-        for batch in batches_applied([*writes, *_histories(writes)]):
-            done += [(write, reply) for write, reply in batch if not write.command.name.endswith(HISTORY_SUFFIX)]
+        for batch in batches_applied(writes):
+            done += batch
     except DRefError as error:
         raise_if_fatal(error)
         logger.warning(
@@ -65,13 +62,6 @@ def delete(writes: list[PendingWrite], *, keeps_all: bool) -> None:
             "mirrored columns will be reset. The error was: %s",
             error,
         )
-
-
-def _histories(writes: list[PendingWrite]) -> list[PendingWrite]:
-    """Returns the deletions of the histories that the admin or the shell may have kept for these refs."""
-    return [
-        PendingWrite(write.using, Delete(journal(write.command.name), op=new_idempotency_key())) for write in writes
-    ]
 
 
 def _owned(writes: list[PendingWrite]) -> list[PendingWrite]:

@@ -42,6 +42,20 @@ def test_page_by_page(superuser: Client, monkeypatch: pytest.MonkeyPatch) -> Non
     assert shown(superuser.get(page.context["following"])) == [("c", 1)]
 
 
+def test_search_finds_any_part_in_any_case_and_goes_on_after_stopping_early(superuser, monkeypatch):
+    monkeypatch.setattr(presence, "SCAN_SIZE", 2)
+    monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", 0)
+    for room in ("a", "b", "shop.Great-Hall"):
+        Presence(room).join("alice")
+    page = superuser.get(f"{ROOT}presence/", {"q": "hall"})
+    assert (shown(page), "stopped early" in page.text) == ([], True)
+    found = []
+    while page.context["following"]:
+        page = superuser.get(page.context["following"])
+        found += shown(page)
+    assert found == [("shop.Great-Hall", 1)]
+
+
 def test_empty_search_does_not_say_that_all_rooms_are_empty(superuser):
     Presence("hall").join("alice")
     assert "Nothing matches “x”." in superuser.get(f"{ROOT}presence/", {"q": "x"}).text

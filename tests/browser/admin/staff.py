@@ -20,8 +20,8 @@ from tests.support.processes import wait_until
 REFS: Final = "dref_django/ref/"
 LOCKS: Final = f"{REFS}locks/"
 ELECTIONS: Final = f"{REFS}elections/"
-WAITING, TOKEN = 4, 5
-"""Columns of locks and elections."""
+TOKEN, WAITING = 4, -1
+"""Places in what `awaited` returns for a lock or an election."""
 SUBMIT: Final = ".submit-row [type=submit]"
 SHOWN: Final = "demo.articles-shown"
 """A setting of the demo, with history."""
@@ -136,12 +136,18 @@ def proofread(staff: Staff) -> None:
 
 
 def awaited(staff: Staff, path: str, name: str, column: int, but: str) -> list[str]:
-    """The row once its column says something else."""
+    """The row once its column says something else. The number of further rows under its name is added at the end."""
 
     def is_there() -> bool:
         staff.visit(path)
         row.extend(staff.row(name))
-        if row and row[column] == but:
+        if row:
+            heads = "[...document.querySelectorAll('#content tbody th')]"
+            span = staff.page.evaluate(
+                f"{heads}.find((head) => head.textContent.trim() === {json.dumps(name)}).rowSpan"
+            )
+            row.append(str(span - 1))
+        if row and row[column] in (but, ""):
             row.clear()
         return bool(row)
 

@@ -180,6 +180,36 @@ class Orders:
             return False
         return True
 
+    def queue_up(self, kind):
+        """Waits for an exclusive lock of that kind in a thread, and holds it until `leave`."""
+        guard = {
+            "lock": dref_django.lock("queued"),
+            "semaphore": dref_django.Semaphore("queued", permits=1),
+            "rwlock": dref_django.ReadWriteLock("queued").write(),
+        }[kind]
+        self.holds = threading.Event()
+        self.leaving = threading.Event()
+
+        def hold():
+            with guard:
+                self.holds.set()
+                self.leaving.wait()
+
+        self.holding = threading.Thread(target=hold, daemon=True)
+        self.holding.start()
+
+    def is_holding(self, timeout):
+        return self.holds.wait(timeout)
+
+    def leave(self):
+        self.leaving.set()
+        self.holding.join()
+
+    def waiting_processes(self, kind):
+        from dref_django.locks.inspection import lock_info
+
+        return [waiter.pid for waiter in lock_info("queued", kind=kind).waiting]
+
     def token(self):
         return self.held.token
 

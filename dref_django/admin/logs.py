@@ -8,6 +8,7 @@ from typing import Any, Final
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
+from dref_django import backends
 from dref_django.exceptions import InvalidName, InvalidValue
 from dref_django.live.protocol.json_view import view_of
 from dref_django.logs import catalog
@@ -15,7 +16,8 @@ from dref_django.logs.consumers.checkpoints import stored_names
 from dref_django.logs.consumers.states import states
 from dref_django.logs.events import Event
 from dref_django.logs.internal import read_numbered
-from dref_django.logs.log import Log, known_log
+from dref_django.logs.log import Log, declared_logs, known_log
+from dref_django.logs.pages import REGISTER
 
 from . import rights
 from .layout import Layout
@@ -33,7 +35,7 @@ SHOWN: Final = 2000
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     search = Search(request)
-    names = search.page(filter(search.matches, catalog.names(using=layout.using)), str, LOGS)
+    names = search.names(backends.get_backend(layout.using), REGISTER, declared_logs(layout.using), LOGS)
     rows = [_row(layout, catalog.log_for(name, layout.using)) for name in names]
     return layout.render("logs.html", {"title": _("Logs"), "rows": rows, **search.context()})
 

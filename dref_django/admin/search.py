@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from django.http import HttpRequest
 
+from dref_django.backends import Backend
 from dref_django.core.addresses import full_path
 from dref_django.core.clock import clock
+from dref_django.core.commands import Scan
+from dref_django.core.cursors import skip_to
+from dref_django.core.names import GROUP_SEPARATOR
 
 T = TypeVar("T")
 
@@ -16,6 +20,7 @@ SCAN_SIZE: Final = 1000
 """How many stored names a search should read at a time."""
 SCAN_TIME: Final = 3.0
 """The seconds after which a search reads no further names, and offers a link that continues it."""
+_LAST: Final = "\U0010ffff"
 
 
 class Search:
@@ -57,6 +62,26 @@ class Search:
                 break
         self._end = name(found[limit - 1]) if len(found) > limit else cursor
         return found[:limit]
+
+    def names(self, backend: Backend, prefix: str, declared: Collection[str], limit: int) -> list[str]:
+        """Returns the requested page of the names of logs or series: the `declared` ones, and the stored ones.
+
+        The stored entries of each begin with `prefix` and its name.
+        """
+
+        def end_of(name: str) -> str:
+            return prefix + name + GROUP_SEPARATOR + _LAST
+
+        def read(after: str) -> tuple[list[str], str]:
+            (reply,) = backend.execute([Scan(prefix, after, SCAN_SIZE)])
+            found = {row.name.removeprefix(prefix).partition(GROUP_SEPARATOR)[0] for row in reply.page}
+            cursor = reply.cursor
+            if cursor and found and cursor < end_of(max(found)):
+                cursor = skip_to(cursor, end_of(max(found)))
+            found.update(name for name in declared if after < end_of(name) and (not cursor or end_of(name) <= cursor))
+            return sorted(filter(self.matches, found)), cursor
+
+        return self.scan(read, end_of, limit)
 
     def context(self) -> dict[str, Any]:
         """Returns what the templates need for the links to the first and the next page."""

@@ -11,12 +11,16 @@ from django.utils import timezone
 from django.utils.formats import number_format
 from django.utils.translation import gettext as _
 
+from dref_django import backends
+from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import InvalidName, InvalidValue
 from dref_django.live.sources.charts import MOST_BUCKETS
 from dref_django.series import catalog
 from dref_django.series.buckets import STATISTICS, Statistic
 from dref_django.series.internal import read_series
+from dref_django.series.pages import PREFIX
 from dref_django.series.reading import Query, Reading
+from dref_django.series.series import declared_series
 from dref_django.series.spans import DAY, span, spelt
 
 from . import rights
@@ -33,12 +37,13 @@ WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     search = Search(request)
-    sizes = catalog.sizes(using=layout.using)
-    rows = [_row(layout, name, sizes[name]) for name in search.page(filter(search.matches, sizes), str, PAGE)]
+    names = search.names(backends.get_backend(layout.using), PREFIX, declared_series(layout.using), PAGE)
+    rows = [_row(layout, name) for name in names]
     return layout.render("series_list.html", {"title": _("Series"), "rows": rows, **search.context()})
 
 
-def _row(layout: Layout, name: str, size: int) -> dict[str, Any]:
+def _row(layout: Layout, name: str) -> dict[str, Any]:
+    size = catalog.sizes(name + GROUP_SEPARATOR, layout.using).get(name, 0)
     row: dict[str, Any] = {"name": name, "size": size, "url": layout.url("one_series", name=name)}
     try:
         listed = catalog.listed(name, layout.using)

@@ -14,7 +14,8 @@ from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError
 from dref_django.limits.catalog import limits
 from dref_django.locks import inspection, presence_publisher
-from dref_django.logs import catalog as logs
+from dref_django.logs.log import declared_logs
+from dref_django.logs.pages import REGISTER
 from dref_django.schedules import undeclared
 from dref_django.schedules.declared import schedules
 from dref_django.series.pages import PREFIX as SERIES_PREFIX
@@ -43,7 +44,7 @@ def in_use(using: str) -> frozenset[str]:
             "presence": _is_stored(presence_publisher.GROUP + GROUP_SEPARATOR, using),
             "schedules": schedules(using) or undeclared.find(using),
             "series": declared_series(using) or _is_stored(SERIES_PREFIX, using),
-            "logs": logs.names(using=using),
+            "logs": declared_logs(using) or _is_stored(REGISTER, using),
             "limits": limits(using),
         }
     except (DRefError, ImproperlyConfigured):  # the health page shows it

@@ -97,6 +97,24 @@ def test_search_that_stops_early_offers_the_names_with_that_beginning(superuser,
     assert names(superuser.get(page.context["by_prefix"])) == ["zz.last"]
 
 
+@pytest.mark.parametrize(("page", "kind"), [("logs/", Log), ("series/", Series)])
+def test_search_of_logs_and_series_is_bounded_and_finds_each_once(superuser, monkeypatch, page, kind):
+    everything = [kind(name) for name in ("zz", "zz.a", "zz.a.b", "zz.b", "zz.c", "zzz")]
+    for each in everything[::2]:
+        if kind is Log:
+            each.append(1)
+        else:
+            each.add(1)
+            each.flush()
+    monkeypatch.setattr(search, "SCAN_TIME", 0)
+    monkeypatch.setattr(search, "SCAN_SIZE", 1)
+    pages = [superuser.get(ROOT + page, {"q": "ZZ"})]
+    while pages[-1].context["following"]:
+        pages.append(superuser.get(pages[-1].context["following"]))
+    assert pages[0].context["stopped_early"]
+    assert [row["name"] for each in pages for row in each.context["rows"]] == [each.name for each in everything]
+
+
 def test_deletion_leads_back_to_the_search(superuser):
     store("gone.a", "gone.b", "other")
     listed = superuser.get(ROOT, {"q": "gone", "undeclared": 1})

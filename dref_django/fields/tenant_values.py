@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -188,7 +188,7 @@ class TenantValues:
         for pairs in by_slot.values():
             yield from map(dict, in_batches(pairs, BATCH, lambda pair: pair[1].row.size))
 
-    def _apply(self, changes: list[Write] | list[Delete]) -> bool:
+    def _apply(self, changes: Sequence[Write | Delete]) -> bool:
         replies = self._backend.execute(changes)
         if any(reply.status is not Status.APPLIED for reply in replies):
             return False

@@ -79,7 +79,8 @@ def _list_url(layout: Layout, kind: str, query: str) -> str:
 def _row(layout: Layout, info: LockInfo, query: str) -> dict[str, Any]:
     """Returns what the list shows of one lock. It has a line for each holder (or nobody) and each waiter."""
     lines = []
-    for caller in (*info.holders, *info.waiting):
+    callers: list[Holder | Waiter] = [*info.holders, *info.waiting]
+    for caller in callers:
         line = _line(caller)
         if isinstance(caller, Holder):
             line["break"] = layout.url("break", kind=info.kind, name=caller.name, token=caller.token, q=query)

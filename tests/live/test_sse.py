@@ -27,6 +27,8 @@ async def test_brings_the_snapshot_then_every_change() -> None:
     async with listening("name=test.text&prefix=test.open.") as stream:
         await stream.expect("watching", names=["test.text"], prefixes=["test.open."])
         await stream.expect("snapshot", name="test.text", deleted=True)
+        await text.aset("a" * 100)
+        await stream.expect("snapshot", name="test.text")  # a default has an epoch of its own
         await text.aset("a" * 99 + "b")
         await stream.expect("splice", name="test.text", insert="b")
         await Counter("test.open.count").aincrement()

@@ -56,7 +56,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
             "undeclared": layout.url("changelist", q=search.text, prefix=prefix, undeclared=1),
         },
         "by_prefix": layout.url("changelist", prefix=search.text, undeclared="1" if only_undeclared else ""),
-        "crumbs": _crumbs(layout, prefix) if prefix else [],
+        "crumbs": _crumbs(layout, prefix),
         "rows": _rows(layout, request, found),
         **search.context(),
     }

@@ -9,6 +9,7 @@ from dref_django import Counter, DRef, Flag
 from dref_django.admin import flags
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url
+from tests.admin.history_rows import revert
 from tests.admin.page_text import said
 from tests.management.conftest import dref
 
@@ -33,18 +34,6 @@ def offers(page):
     rows = page.text.partition('class="dref-history"')[2].split("<tr>")[2:]
     assert all((REASON in row) == (" disabled>Revert" in row) for row in rows)
     return [REASON not in row for row in rows]
-
-
-def revert(client, page, row):
-    """Sends what the row's button sends, even if it is disabled."""
-    change = page.context["changes"][row]
-    data = {"revert": change["record"].when.isoformat()}
-    if "switch" in page.context:
-        return client.post(page.request["PATH_INFO"], data | {"seen": page.context["switch"].seen}, follow=True)
-    data["version"] = page.context["version"]
-    if change["resets"]:
-        return client.post(page.context["removal"], data, follow=True)
-    return client.post(page.context["here"], data | {"value": change["revert"]}, follow=True)
 
 
 @pytest.mark.parametrize("row", [0, 1], ids=["addition", "first value"])

@@ -14,8 +14,8 @@ from dref_django.refs.history import journal
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url
 from tests.admin.forms import Form
+from tests.admin.history_rows import revert
 from tests.admin.page_text import said, words
-from tests.admin.test_revert import revert
 from tests.fields.shop.models import Ticket
 from tests.management.conftest import dref
 

@@ -16,6 +16,7 @@ from dref_django.backends import Backend
 from dref_django.core.commands import Read
 from dref_django.fields import DRefCounterField
 from dref_django.fields.checks import check_fields
+from dref_django.fields.names import Pattern
 from dref_django.fields.row_state import UnsavedRow
 from tests.fields.counted import sent
 from tests.fields.shop.models import Article, Seat, Topic
@@ -165,6 +166,21 @@ class TestChecks:
             f"A ref of shop.One.views may have the same name as a ref of shop.Other.views: {name} and {other}"
             in message.msg
         )
+
+    def test_only_patterns_that_begin_alike_are_compared(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        for number in range(20):
+            declare(f"Model{number}", views=DRefCounterField(), likes=DRefCounterField())
+        for model, name in {"Long": "v:2{pk}", "Between": "v:1x{pk}", "Short": "v:{pk}"}.items():
+            declare(model, views=DRefCounterField(name=name))
+        compared = []
+        may_collide = Pattern.may_collide
+
+        def counted(one: Pattern, other: Pattern) -> bool:
+            compared.append((one, other))
+            return may_collide(one, other)
+
+        monkeypatch.setattr(Pattern, "may_collide", counted)
+        assert (self.ids(), len(compared)) == (["dref.E081"], 22)
 
     def test_text_keys_meet_where_numbers_do_not(self) -> None:
         fields = {"views": DRefCounterField(name="views:{pk}"), "daily": DRefCounterField(name="views:{pk}:daily")}

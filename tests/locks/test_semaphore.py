@@ -7,6 +7,7 @@ import concurrent.futures
 import logging
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from typing import Any, TypeAlias
 
 import pytest
@@ -17,6 +18,7 @@ from dref_django.backends import Backend
 from dref_django.core.commands import Acquire, Inspect, ScanLeases
 from dref_django.locks.inspection import break_lock, lock_info, locks
 from dref_django.locks.lock import Lock
+from tests.fields.counted import sent
 from tests.support.children import PATIENCE, Child
 from tests.support.patience import FOR_EVER
 from tests.support.processes import wait_until
@@ -75,6 +77,16 @@ class TestSemaphore:
                 pool.acquire()
         with pool:
             pass
+        nothing_is_left(any_backend)
+
+    def test_refusal_looks_at_each_permit_once_and_names_a_holder(self, any_backend: Backend) -> None:
+        pool = Semaphore("pool", 10, timeout=0, ttl=FOR_EVER)
+        with ExitStack() as held:
+            for _ in range(10):
+                held.enter_context(pool)
+            with sent(any_backend) as batches, pytest.raises(LockTimeout, match="oldest permit is held by"):
+                pool.acquire()
+        assert [len(batch) for batch in batches] == [2, 10, 1]
         nothing_is_left(any_backend)
 
     def test_never_more_at_once_however_many_come(self, any_backend: Backend, peer: str, in_thread: InThread) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.utils.translation import gettext as _
 
 from dref_django.backends import tenancy
+from dref_django.core.hooks.current_request import served
 from dref_django.core.parsing import bare, read_list
 from dref_django.exceptions import InvalidValue
 from dref_django.rollouts.audience import may_be_user_key
@@ -35,9 +36,16 @@ def _can_be_typed(name: str) -> bool:
     return name.isprintable() and '"' not in name and bare(name) == name != "" and not name.startswith(KEY_MARK)
 
 
-def _usernames(keys: Iterable[str]) -> dict[str, str]:
-    users = get_user_model()._default_manager.in_bulk([key for key in keys if _fits_the_column(key)])
-    return {str(key): str(user.get_username()) for key, user in users.items()}
+def _usernames(keys: Collection[str]) -> dict[str, str]:
+    """Maps the keys that have a user to the username. A request loads each user once, however often it names them."""
+    known: dict[str, str | None] = {}
+    if (request := served()) is not None:
+        known = request.usernames = request.usernames or {}
+    missing = [key for key in keys if key not in known]
+    users = get_user_model()._default_manager.in_bulk([key for key in missing if _fits_the_column(key)])
+    known.update(dict.fromkeys(missing))
+    known.update({str(key): str(user.get_username()) for key, user in users.items()})
+    return {key: name for key in keys if (name := known[key]) is not None}
 
 
 def unknown_users(rollout: Rollout | None) -> list[str]:

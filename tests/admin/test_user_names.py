@@ -4,6 +4,8 @@ from html import unescape
 
 import pytest
 from django.contrib.auth.models import User
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
 
 from dref_django import Flag
 from dref_django.testing import isolate
@@ -37,6 +39,15 @@ def test_names_are_stored_as_keys_and_shown_as_names(owner, flag):
     assert "is on for user ann, not user bo@example.com." in text
     assert Form(owner.get(PAGE))["Users"] == "ann"
     assert "user ann" in owner.get(f"{ROOT}flags/").content.decode()
+
+
+def test_page_loads_its_users_once_and_the_next_one_shows_a_new_name(owner, flag):
+    flag.roll_out(users=[501, 999], exclude_users=[502])
+    with CaptureQueriesContext(connection) as queries:
+        assert Form(owner.get(PAGE))["Users"] == "999, ann"
+    assert len([query for query in queries if '"auth_user"."id" IN (' in query["sql"]]) == 1
+    User.objects.filter(pk=501).update(username="anne")
+    assert Form(owner.get(PAGE))["Users"] == "999, anne"
 
 
 def test_keys_keep_working(owner, flag):

@@ -6,7 +6,7 @@ import hashlib
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
@@ -17,6 +17,8 @@ from dref_django.core.partial_work import cause_of
 from dref_django.exceptions import OutcomeUnknown
 
 from . import audit, rights
+
+_MARK: Final = "dref-"
 
 
 class Action:
@@ -80,16 +82,31 @@ class Action:
 
     def _unread(self) -> list[str]:
         """Returns the messages of success that the same form has left, and that no page has shown yet."""
-        storage = cast("Any", messages.get_messages(self._request))
         tag = self._tag()
-        found = [each.message for each in storage if each.level == messages.SUCCESS and each.extra_tags == tag]
-        storage.used = False
-        return found
+        stored = _stored_messages(self._request)
+        return [each.message for each in stored if each.level == messages.SUCCESS and each.extra_tags == tag]
 
     def _tag(self) -> str:
         """Returns a mark that is the same for two submissions of one form with the same input."""
         sent = f"{self._request.get_full_path()} {self._request.POST.urlencode()}"
-        return f"dref-{hashlib.sha256(sent.encode()).hexdigest()[:8]}"
+        return _MARK + hashlib.sha256(sent.encode()).hexdigest()[:8]
+
+
+def remove_marks(request: HttpRequest) -> None:
+    """Removes our marks from the messages that a page is about to show. Themes expect only the level in the tags."""
+    for message in _stored_messages(request):
+        if str(message.extra_tags).startswith(_MARK):
+            message.extra_tags = ""
+
+
+def _stored_messages(request: HttpRequest) -> list[Any]:
+    """Returns the messages that no page has shown yet, and leaves them for the next one."""
+    storage = cast("Any", messages.get_messages(request))
+    if not storage:
+        return []
+    found = list(storage)
+    storage.used = False
+    return found
 
 
 def readable(error: Exception) -> str:

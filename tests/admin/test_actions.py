@@ -284,3 +284,11 @@ def test_form_that_is_saved_in_part_says_which(backend, superuser, monkeypatch):
     text = str(only_message(superuser.post(url, data, follow=True)))
     assert "The value of Fee was changed. Your other changes were not saved." in text
     assert (owner.fee.get(), owner.tip.get(), LogEntry.objects.count()) == (2, 1, 1)
+
+
+@pytest.mark.usefixtures("backend")
+@pytest.mark.parametrize("backend", ["memory"], indirect=True)
+def test_message_has_only_the_tag_of_its_level(superuser):
+    # Themes build a class from the tags, as Grappelli does, or compare them with "success".
+    post = switch_flag(superuser, "sale")
+    assert '<li class="success">' in superuser.post(post.url, post.data, follow=True).text

@@ -9,8 +9,9 @@ from django.db import connections
 
 from dref_django import Counter
 from dref_django.backends import Backend
-from dref_django.core.commands import Read, Write
+from dref_django.core.commands import Delete, Read, Write
 from dref_django.fields import DRefQuerySet
+from tests.fields.counted import sent
 from tests.fields.shop.models import Article, Topic
 from tests.management.conftest import dref
 from tests.support.children import Child
@@ -106,10 +107,23 @@ class TestPrune:
 
         _, gone = leave_orphans(database)
         field = Article.views.field
+        others = [Article.views.at(gone.pk + step, using=database) for step in (1, 2)]
+        for ref in others:
+            ref.set(7)
         (found,) = orphans.orphans(field, [database], 0)
         gone.views.increment()
-        assert not found.delete()
-        assert gone.views.get() == 3
+        assert [orphan.name for orphan, is_deleted in orphans.delete_each(found) if not is_deleted] == [gone.views.name]
+        assert [ref.get() for ref in (gone.views, *others)] == [3, 0, 0]
+
+    def test_deletes_in_batches(self, database, backend):
+        Article.objects.using(database).bulk_create([Article(views=5) for _ in range(150)])
+        with connections[database].cursor() as cursor:
+            cursor.execute("DELETE FROM shop_article")
+        with sent(backend) as batches:
+            done = dref("prune", "shop.Article", "--older-than=0", "--delete", f"--database={database}")
+        assert done.out.count(" deleted") == 150
+        assert len([batch for batch in batches if isinstance(batch[0], Delete)]) == 2
+        assert names("--older-than=0", database=database) == []
 
     @pytest.mark.parametrize("arguments", [["shop.Nothing"], ["nothing"], ["--delete", "--dry-run"], ["--database=x"]])
     def test_refuses_what_makes_no_sense(self, arguments: list[str]) -> None:

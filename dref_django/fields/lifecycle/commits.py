@@ -53,8 +53,9 @@ class _Batch:
 
     def add(self, write: PendingWrite) -> None:
         """Adds a pending write to this commit hook, in place of an earlier one for the same ref."""
-        self.replace(write.key)
-        self.writes[write.key] = write
+        key = write.key
+        self.replace(key)
+        self.writes[key] = write
         self._names.add(write.command.name)
 
     def replace(self, key: Key) -> None:
@@ -67,8 +68,7 @@ class _Batch:
 
     def forget_assignments(self) -> None:
         """Drops the pending writes of assigned values, after they have been stored. Deletions of refs stay pending."""
-        for write in self.assignments():
-            del self.writes[write.key]
+        self.writes = {key: write for key, write in self.writes.items() if write.staged is None}
         while self.replaced:
             assigned.unstage(self.replaced.pop())
 
@@ -85,27 +85,34 @@ class _Batch:
         self.writes.clear()
 
 
-def at_commit(using: str, write: PendingWrite) -> None:
-    """Queues a ref write for when the database `using` commits. It runs at once in each of three cases: outside
+def at_commit(using: str, *writes: PendingWrite) -> None:
+    """Queues ref writes for when the database `using` commits. They run at once in each of three cases: outside
     `atomic()`, within `join_transaction()`, or in a `TestCase`'s own transaction."""
     connection = connections[using]
     if not connection.in_atomic_block or atomic_blocks.never_commits(connection):
-        _Batch(connection, [write])()
+        for write in writes:
+            _Batch(connection, [write])()
         return
-    if backends.get_backend(write.using).is_joined():
-        _Batch(connection, [write])()
-        _restage_after_rollback(connection, write)
-        if waiting(*write.key) is None:
-            return
-        # An earlier write is queued, and would undo this one at the commit. So queue this one too, which replaces it.
+    queued = []
+    for write in writes:
+        if backends.get_backend(write.using).is_joined():
+            _Batch(connection, [write])()
+            _restage_after_rollback(connection, write)
+            if waiting(*write.key) is None:
+                continue
+            # An earlier write is queued, and would undo this one at the commit. So queue this one too, to replace it.
+        queued.append(write)
+    if not queued:
+        return
     transaction_end.around_every_commit(connection, _committing)
 
     # Extend the last hook if it is a batch of the same savepoint, so that a thousand rows cost a few round trips.
     last = transaction_end.last_hook(connection)
     if isinstance(last, _Batch):
-        last.add(write)
+        for write in queued:
+            last.add(write)
     else:
-        transaction_end.on_commit(connection, _Batch(connection, [write]))
+        transaction_end.on_commit(connection, _Batch(connection, queued))
 
 
 def _restage_after_rollback(connection: BaseDatabaseWrapper, write: PendingWrite) -> None:

@@ -7,17 +7,21 @@ from __future__ import annotations
 
 import weakref
 from collections import defaultdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.db import connections, models, router
 
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Delete
+from dref_django.fields import names
 from dref_django.fields.databases import ownership
 from dref_django.fields.registry import own_fields, ref_fields
 
 from . import commits, deleted_values
 from .writes import Deleted, PendingWrite
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
 
 
 class _Deletion:
@@ -30,6 +34,7 @@ class _Deletion:
         self.kept: dict[type[models.Model], set[Any]] = {}
         self.instances: defaultdict[tuple[type[models.Model], Any], list[weakref.ref[Any]]] = defaultdict(list)
         """By the model that declares a ref field and a key: the instances of that row, also those of child models."""
+        self._guards: dict[tuple[type[models.Model], str, str], ownership.Ownership] = {}
 
     def add(self, row: models.Model) -> None:
         self.keys[type(row)].append(row.pk)
@@ -41,6 +46,13 @@ class _Deletion:
         if model not in self.kept:
             self.kept[model] = deleted_values.keys_with_rows(model, using, self.keys[model])
         return row.pk in self.kept[model]
+
+    def guard(self, field: DRefField[Any], using: str, space: str) -> ownership.Ownership:
+        """Returns the ownership check for the field's values in the namespace `space`, which is the active one."""
+        key = field.owner, field.ref_using, space
+        if key not in self._guards:
+            self._guards[key] = ownership.Ownership(field, using)
+        return self._guards[key]
 
     def __reduce__(self) -> Any:
         """Pickles as an empty tuple, because a receiver may pickle the instance."""
@@ -74,17 +86,18 @@ def after_delete(sender: type[models.Model], instance: Any, using: str | None = 
         deletion.add(instance)
     if deletion.has_kept(instance, using):
         return
+    pk = instance.pk
+    owner = fields[0].owner
+    instances = deletion.instances[owner, pk]
+    is_held = origin is not None and any(each() is origin for each in instances)
+    space = names.namespace(owner, using)
+    writes = []
     for field in fields:
-        instances = deletion.instances[field.owner, instance.pk]
-        is_held = origin is not None and any(each() is origin for each in instances)
-        _queue(using, Deleted(field, instance.pk, instances, is_held))
-
-
-def _queue(using: str, deleted: Deleted) -> None:
-    field = deleted.field
-    command = Delete(field.pattern.name(deleted.pk, using), op=new_idempotency_key())
-    earlier = commits.waiting(field.ref_using, command.name)
-    if earlier is not None and earlier.row is not None:  # this value will never be stored
-        deleted_values.give_to_instances(deleted, earlier.as_reply())
-    guard = ownership.Ownership(field, using)
-    commits.at_commit(using, PendingWrite(field.ref_using, command, guard=guard, deleted=deleted))
+        command = Delete(field.pattern.name_in(space, pk), op=new_idempotency_key())
+        deleted = Deleted(field, pk, instances, is_held)
+        earlier = commits.waiting(field.ref_using, command.name)
+        if earlier is not None and earlier.row is not None:  # this value will never be stored
+            deleted_values.give_to_instances(deleted, earlier.as_reply())
+        guard = deletion.guard(field, using, space)
+        writes.append(PendingWrite(field.ref_using, command, guard=guard, deleted=deleted))
+    commits.at_commit(using, *writes)

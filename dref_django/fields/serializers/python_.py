@@ -13,9 +13,9 @@ from . import WithRefs
 
 
 class Serializer(WithRefs, _Serializer):
-    def handle_ref(self, obj: models.Model, field: Any) -> None:
+    def handle_ref(self, obj: models.Model, field: Any, value: Any) -> None:
         """Serializes one ref field. Dates and numbers stay Python objects, as those of columns do."""
-        if is_protected_type(field.value_from_object(obj)):
+        if is_protected_type(value):
             self.handle_field(obj, field)
         else:
-            super().handle_ref(obj, field)
+            super().handle_ref(obj, field, value)

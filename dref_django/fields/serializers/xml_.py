@@ -17,8 +17,7 @@ _DAMAGED: Final = re.compile(r"\A\s|\s\Z|[\x00-\x08\x0b-\x1f\ufffe\uffff]")
 
 
 class Serializer(WithRefs, _Serializer):
-    def handle_ref(self, obj: models.Model, field: Any) -> None:
-        value = field.value_from_object(obj)
+    def handle_ref(self, obj: models.Model, field: Any, value: Any) -> None:
         plain = field.plain_values.dumped(value)
         text = plain if isinstance(plain, str) else json.dumps(plain, ensure_ascii=False)
         if _DAMAGED.search(text):

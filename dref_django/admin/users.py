@@ -16,6 +16,7 @@ from dref_django.core.parsing import bare, read_list
 from dref_django.exceptions import InvalidValue
 from dref_django.rollouts.audience import may_be_user_key
 from dref_django.rollouts.rollout import Rollout
+from dref_django.rollouts.user_keys import have_schemas
 
 KEY_MARK: Final = "#"
 """The prefix that marks a primary key which could be mistaken for a username."""
@@ -95,6 +96,10 @@ def _key_of(entry: str) -> str:
     if key is None:
         if may_be_user_key(entry):
             return entry
+        if have_schemas():
+            raise InvalidValue(
+                f"{entry}: each tenant has its own users, so enter a tenant's schema and a user's ID, as in acme/7."
+            )
         raise InvalidValue(_("There is no user with the username “%(name)s”.") % {"name": entry})
     users = get_user_model()._default_manager
     other = users.filter(pk=entry).first() if key != entry and _fits_the_column(entry) else None

@@ -98,6 +98,21 @@ def test_each_kind_of_name_needs_the_schema_or_a_listing(run):
     run(program, DREF_SHARED_NAMES=["stripe:*"])
 
 
+def test_key_of_a_job_may_be_a_tuple_with_the_schema(run):
+    run("""
+        with acme:
+            assert [once("greet", key=("acme", 1)).run(lambda: "sent") for _ in range(2)] == ["sent", None]
+            refused(lambda: once("greet", key=("globex", 1)).run(int))
+    """)
+
+
+def test_error_for_a_room_gives_the_name_that_the_tag_uses(run):
+    run("""
+        with acme, pytest.raises(ImproperlyConfigured, match='f"{schema}/lobby"'):
+            Presence("lobby").list()
+    """)
+
+
 def test_flags_and_settings_can_be_read_but_not_changed(run):
     run("""
         beta = Flag("beta")
@@ -159,14 +174,17 @@ def test_limits_count_the_visitors_of_each_tenant_apart(run):
         view = lambda request: http.HttpResponse()
         settings.ROOT_URLCONF = (
             urls.path("ip", limit("1/h", by="ip", name="ip")(view)),
+            urls.path("all", limit("1/h", by="everybody", name="all")(view)),
             urls.path("listed", limit(everywhere, by="ip")(view)),
+            urls.path("all-listed", limit(everywhere, by="everybody")(view)),
             urls.path("own", limit(logins, by=lambda request: (request.tenant.schema_name, "ann"))(view)),
         )
         def statuses(path):
             return [test.Client().get(path, headers={"host": host}).status_code for host in ("acme", "globex", "acme")]
 
-        assert statuses("/ip") == statuses("/own") == [200, 200, 429]
-        assert statuses("/listed") == [200, 429, 429]
+        assert statuses("/ip") == statuses("/all") == statuses("/own") == [200, 200, 429]
+        assert statuses("/listed") == statuses("/all-listed") == [200, 429, 429]
+        assert not everywhere.take()
         assert logins.reset(("acme", "ann"))
         for tenant in (acme, globex):
             with tenant:
@@ -290,6 +308,18 @@ def test_rollout_names_a_user_with_the_tenant(run):
         assert "dref.E130" in manage("check --deploy")
     """
     run(program, DREF_SHARED_NAMES=["search"], INSTALLED_APPS=WITH_ADMIN)
+
+
+def test_admin_says_how_to_enter_a_tenants_user(run):
+    program = """
+        from dref_django.admin.users import keys_of
+        with acme:
+            User.objects.create(username="ann")
+        for entry in ("ann", "acme/ann"):
+            with pytest.raises(InvalidValue, match="as in acme/7"):
+                keys_of(entry, [])
+    """
+    run(program, INSTALLED_APPS=WITH_ADMIN)
 
 
 def test_settings_that_would_share_values_are_errors(run, site):

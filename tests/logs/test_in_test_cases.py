@@ -4,7 +4,7 @@ import pytest
 from django.db import connections, transaction
 
 from dref_django import Log, join_transaction
-from dref_django.backends import get_backend, isolation
+from dref_django.backends import get_backend
 from dref_django.backends.postgres.join_transaction import OwnLock
 from dref_django.core.commands import Scan
 from dref_django.core.names import GROUP_SEPARATOR, LOGS
@@ -62,7 +62,6 @@ def test_each_test_finds_only_the_events_of_its_class(orders):
 
 
 def test_a_database_that_is_not_for_tests_is_never_set_back(orders, monkeypatch):
-    monkeypatch.setattr(isolation.run, "warnings", {})  # else they would appear in the summary of our own tests
     monkeypatch.setitem(connections["pg"].settings_dict["TEST"], "NAME", "another")
     with rolled_back():
         orders.append(1)

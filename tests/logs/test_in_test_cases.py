@@ -61,10 +61,13 @@ def test_each_test_finds_only_the_events_of_its_class(orders):
     assert (bill.handled, orders.read(), state(orders).position) == ([1, 2, 1, 2], [], None)
 
 
-def test_a_database_that_is_not_for_tests_is_never_set_back(orders, monkeypatch):
-    monkeypatch.setitem(connections["pg"].settings_dict["TEST"], "NAME", "another")
-    with rolled_back():
-        orders.append(1)
+def test_a_database_that_is_not_for_tests_is_neither_changed_nor_set_back(orders, monkeypatch):
+    orders.append(1)
+    with monkeypatch.context() as patch:
+        patch.setitem(connections["pg"].settings_dict["TEST"], "NAME", "another")
+        with rolled_back():
+            orders.append(2)
+            assert seen(orders.read()) == [2]
     assert seen(orders.read()) == [1]
     orders.delete()
 

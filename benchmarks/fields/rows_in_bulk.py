@@ -76,7 +76,7 @@ def turn(model: Any, size: int, servers: harness.Servers, *, has_refs: bool) -> 
         work()
         return size
 
-    steps = {
+    steps: dict[str, Callable[[], object]] = {
         "bulk_create()": partial(create, model, size),
         **readers(model, has_refs=has_refs),
         "a queryset's delete()": partial(delete, model),

@@ -29,6 +29,8 @@ class Action:
         self.back = full_path(request)
         self.so_far: list[str] = []
         """The sentences that report the finished steps of an action that has several."""
+        self.notes: list[str] = []
+        """The sentences about side effects, which end the message."""
         self._request = request
         self._started = 0
         self._finished = 0
@@ -43,7 +45,7 @@ class Action:
 
     def done(self, text: str) -> HttpResponse:
         """Reports a change."""
-        if text not in self._unread():
+        if not any(each.startswith(text) for each in self._unread()):
             self._say(messages.SUCCESS, text)
         return HttpResponseRedirect(self.back)
 
@@ -78,7 +80,7 @@ class Action:
         return _("“%(name)s”: %(message)s") % {"name": self.name, "message": text}
 
     def _say(self, level: int, text: str) -> None:
-        messages.add_message(self._request, level, text, extra_tags=self._tag())
+        messages.add_message(self._request, level, " ".join([text, *self.notes]), extra_tags=self._tag())
 
     def _unread(self) -> list[str]:
         """Returns the messages of success that the same form has left, and that no page has shown yet."""

@@ -5,6 +5,7 @@ import pytest
 from dref_django import Counter, DRef, Flag
 from tests.admin.conftest import change_url
 from tests.admin.forms import Form
+from tests.admin.page_text import said
 from tests.management.conftest import dref
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("any_backend")]
@@ -50,7 +51,8 @@ def test_admin_erases_it_and_says_so(token, superuser, way):
         "json": (change_url("token"), {"version": token.version(), "value": '"second"'}),
         "reset": (page.context["removal"], {"version": token.version()}),
     }[way]
-    assert "The history of token was erased" in superuser.post(url, data, follow=True).text
+    (message,) = said(superuser.post(url, data, follow=True))
+    assert ". The history of token was erased" in message
     assert token.history() == []
 
 

@@ -28,7 +28,7 @@ from dref_django.rollouts.flag import Flag, flag_for, running_rollout
 from . import flags, rights
 from .actions import Action
 from .audit import NothingDone
-from .editor import Sheet
+from .editor import Sheet, is_counter
 from .flag_switch import Switch
 from .history import SUPERSEDED, changes_of, last_changes
 from .inputs import MOST_ROWS, refuse_other_kind
@@ -169,6 +169,13 @@ def _seen_version(request: HttpRequest) -> int:
     return int(seen)
 
 
+def _expected_version(layout: Layout, request: HttpRequest, name: str) -> int | None:
+    """Returns the version that the user saw, or None (any version) after the form has reported a counter's conflict."""
+    if "overwrite" in request.POST and is_counter(known_ref(name, layout.using)):
+        return None
+    return _seen_version(request)
+
+
 def _is_superseded(layout: Layout, request: HttpRequest, name: str) -> bool:
     """Whether the request asks for a revert that may undo later changes."""
     if "revert" not in request.POST:
@@ -185,6 +192,7 @@ def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.Sto
     action = layout.current_action
     entered = request.POST.get("value", "")
     seen = _seen_version(request)
+    expected = _expected_version(layout, request, name)
     is_plain = before is not None and not running_rollout(name, layout.using)
     current = before.text() if before is not None and is_plain else None
     if before is not None and is_plain and with_plain_lines(entered) == _indented(current):
@@ -199,11 +207,13 @@ def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.Sto
     except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:
         if "revert" in request.POST:
             return action.not_done(_("Nothing was changed. %(error)s") % {"error": error}, messages.ERROR)
-        return _show(layout, before, name, entered=entered, version=seen, refused=str(error))
+        return _show(
+            layout, before, name, entered=entered, version=seen, refused=str(error), overwrites=expected is None
+        )
     message = f"Changed from version {seen}" if seen else "Set for the first time"
     try:
         with layout.changing(name, action.name, message):
-            other = catalog.put(name, data, expect=seen, using=layout.using)
+            other = catalog.put(name, data, expect=expected, using=layout.using)
             if other is not None:
                 raise NothingDone
     except NothingDone:
@@ -211,7 +221,8 @@ def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.Sto
             return _unchanged(action)
         if "revert" in request.POST:
             return _overtaken(action)
-        return _show(layout, other if other and other.version else None, name, entered=entered, conflict=True)
+        theirs = other if other and other.version else None
+        return _show(layout, theirs, name, entered=entered, conflict=True, overwrites=is_counter(declared))
     return action.done(_("The value of %(name)s was changed.") % {"name": action.name})
 
 
@@ -247,13 +258,8 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
         action.back = after
         return _unchanged(action)
     if request.method != "POST":
-        question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
-        sheet = None if layout.is_inspector else _sheet(layout, name)
-        pretty = _pretty(ref) if sheet is None else sheet.editors[0].words
-        if has_rules:
-            pretty = Switch(layout, request, flag, {}).words
-        context = {"ref": ref, "pretty": pretty, "resets": resets, "back": page}
-        return layout.render("remove.html", {"title": question % {"name": title}, **context})
+        rules = Switch(layout, request, flag, {}).words if has_rules else ""
+        return _confirmation(layout, ref, resets=resets, rules=rules)
     if _is_superseded(layout, request, name):
         return action.not_done(str(SUPERSEDED), messages.ERROR)
     seen = _seen_version(request)
@@ -265,16 +271,36 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
                 last_step = after_first_change(f"The rollout of {ref.label!r} was deleted. Repeat the deletion.", name)
             with last_step:
                 if orphan is None:
-                    is_done = catalog.remove(name, expect=seen, using=layout.using)
+                    is_done = catalog.remove(name, expect=_expected_version(layout, request, name), using=layout.using)
                 else:
                     is_done = orphan._replace(version=seen).delete()
             if not is_done:
                 raise NothingDone
     except NothingDone:
+        if resets and "revert" not in request.POST and is_counter(known_ref(name, layout.using)):
+            return _confirmation(layout, ref, resets=True, overwrites=True)
         return _overtaken(action)
     action.back = after
     done = _("“%(name)s” was reset to its default.") if resets else _("“%(name)s” was deleted.")
     return action.done(done % {"name": title})
+
+
+def _confirmation(
+    layout: Layout, ref: catalog.StoredRef, *, resets: bool, rules: str = "", overwrites: bool = False
+) -> HttpResponse:
+    """Asks whether to delete a value, or an undeclared flag's `rules`. With `overwrites`, it reports a conflict."""
+    question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
+    sheet = None if layout.is_inspector else _sheet(layout, ref.name)
+    pretty = _pretty(ref) if sheet is None else sheet.editors[0].words
+    context = {
+        "title": question % {"name": _title(layout, ref.name)},
+        "ref": ref,
+        "pretty": rules or pretty,
+        "resets": resets,
+        "overwrites": overwrites,
+        "back": layout.url("change", object_id=ref.name),
+    }
+    return layout.render("remove.html", context, HTTPStatus.CONFLICT if overwrites else HTTPStatus.OK)
 
 
 def _pretty(ref: catalog.StoredRef) -> str:

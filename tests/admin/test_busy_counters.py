@@ -1,9 +1,11 @@
 """A counter that never rests can be set and reset: the first Save reports the conflict, and the second one wins."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from dref_django import Counter, DRef
-from dref_django.refs import catalog
+from dref_django.refs import catalog, history
 from tests.admin.conftest import change_url
 from tests.admin.forms import Form
 from tests.admin.page_text import said
@@ -55,3 +57,23 @@ def test_other_number_reports_each_change(superuser, way):
         price.set(theirs)
         page = superuser.post(url, fill_in(page))
         assert (page.status_code, price.get()) == (409, theirs)
+
+
+def test_second_save_outlasts_increments_during_its_write(superuser, monkeypatch):
+    visits = Counter("busy.visits")
+    visits.set(103)
+    url, fill_in = open_form(superuser, visits.name, "input")
+    page = superuser.get(url)
+    visits.increment()
+    page = superuser.post(url, fill_in(page))
+    append = history._with
+
+    def append_after_a_visit(*args):
+        if visitor.submit(visits.get).result() < 110:
+            visitor.submit(visits.increment).result()
+        return append(*args)
+
+    monkeypatch.setattr(history, "_with", append_after_a_visit)
+    with ThreadPoolExecutor(1) as visitor:
+        superuser.post(url, fill_in(page))
+    assert (visits.get(), catalog.records(visits.name)[0].old) == (0, 110)

@@ -53,5 +53,14 @@ def _cursor_after(room: str) -> str:
 
 def _row(room: str, using: str) -> dict[str, Any]:
     members = Presence(room, using=using).list()
-    named = [(name, ", ".join(f"{key}: {value}" for key, value in info.items())) for name, info in members.items()]
-    return {"room": room, "count": len(members), "members": list(islice(named, NAMED)), "others": len(named) - NAMED}
+    named = [_member(member, info) for member, info in islice(members.items(), NAMED)]
+    return {"room": room, "count": len(members), "members": named, "others": len(members) - NAMED}
+
+
+def _member(member: str, info: dict[str, Any]) -> tuple[str, str]:
+    """Returns a member's title and details. The title has its name, because a page's member is only a primary key."""
+    details = ", ".join(f"{key}: {value}" for key, value in info.items())
+    name = info.get("name")
+    if name and name != member:
+        return f"{name} ({member})", details
+    return member, details

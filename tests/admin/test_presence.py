@@ -25,7 +25,8 @@ def test_rooms_and_members(superuser: Client) -> None:
     Presence("hall").join("bob")
     page = superuser.get(f"{ROOT}presence/")
     assert shown(page) == [("hall", 1), ("room-1", 2)]
-    assert b"alice" in page.content
+    assert ">Alice &lt;b&gt; (alice)<" in page.text
+    assert ">bob<" in page.text
     assert b"<b>" not in page.content
     assert shown(superuser.get(f"{ROOT}presence/", {"q": "room"})) == [("room-1", 2)]
     room.leave("alice")

@@ -59,15 +59,25 @@ def _listing(layout: Layout, request: HttpRequest, kind: str, template: str, tit
         return shown, after
 
     rows = [_row(layout, info, search.text) for info in search.scan(read, inspection.cursor_after, PAGE)]
+    is_empty = kind != ELECTION and not rows and not search.after
+    others = [each for each in KINDS if is_empty and each != kind and _has_match(layout, each, search)]
     context = {
         "title": title,
         "kind": kind,
+        "elsewhere": [(TITLES[each], _list_url(layout, each, search.text)) for each in others],
         "kinds": [(each, text, _list_url(layout, each, search.text)) for each, text in TITLES.items()],
         "rows": rows,
         "internal": _list_url(layout, kind, RESERVED) if hidden else "",
         **search.context(),
     }
     return layout.render(template, context)
+
+
+def _has_match(layout: Layout, kind: str, search: Search) -> bool:
+    """Whether the search finds a lock among the first names of this kind."""
+    found, _after = inspection.scan_locks("", SCAN_SIZE, kind=kind, using=layout.using)
+    shown = [info for info in found if not inspection.is_hidden(info, search.text.casefold())]
+    return any(search.matches(label(info.name)) for info in shown)
 
 
 def _list_url(layout: Layout, kind: str, query: str) -> str:

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import pytest
 from django.contrib.admin.models import LogEntry
 from django.test import Client
+from django.utils.html import escape
 
 from dref_django import Election, LockLost, ReadWriteLock, Semaphore, lock
 from dref_django.core.commands import Acquire
@@ -215,3 +216,13 @@ def test_break_returns_to_the_search(superuser):
     held = lock("billing").acquire()  # noqa: F841 (else it is released)
     (row,) = superuser.get(f"{ROOT}locks/", {"q": "ill"}).context["rows"]
     assert superuser.post(row["lines"][0]["break"]).url == f"{ROOT}locks/?q=ill"
+
+
+def test_empty_list_leads_to_the_kinds_that_have_a_match(superuser):
+    with Semaphore("pdf", permits=2):
+        for query in ("", "PD"):
+            page = superuser.get(f"{ROOT}locks/", {"q": query})
+            ((title, address),) = page.context["elsewhere"]
+            assert f'Found under <a class="dref-in-text" href="{escape(address)}">{title}</a>' in page.text
+            assert [row["label"] for row in superuser.get(address).context["rows"]] == ["pdf"]
+        assert "Found under" not in superuser.get(f"{ROOT}locks/", {"q": "mail"}).text

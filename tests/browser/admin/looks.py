@@ -27,6 +27,8 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
     if name in PICTURED:
         clipped = "[...document.querySelectorAll('.dref-scroll')].some((box) => box.scrollWidth > box.clientWidth)"
         assert not staff.page.evaluate(clipped), f"a column of {name} is clipped"
+        wrapped = "[...document.querySelectorAll('.dref tbody th a')].filter((a) => a.getClientRects().length > 1)"
+        assert [text for text in staff.page.evaluate(f"{wrapped}.map((a) => a.textContent)") if len(text) <= 20] == []
     staff.page.look(width=360, height=800, scheme="light")
     assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
     staff.page.wait_for("document.getAnimations().length === 0")

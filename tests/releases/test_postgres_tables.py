@@ -1,7 +1,7 @@
 """Whatever a database has of our tables, what is missing is noticed, and `migrate` makes it."""
 
 import re
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from io import StringIO
 
 import psycopg
@@ -164,6 +164,28 @@ def test_function_of_limits_in_another_schema_or_with_other_arguments_counts_as_
     with database.in_use() as backend:
         (message,) = [message for message in backend.check() if message.id == "dref.W038"]
     assert "lacks: function dref_take." in message.msg
+
+
+def test_migrating_back_removes_only_the_registry(make_database):
+    never, database = make_database(), make_database()
+    executor = MigrationExecutor(connections[never.alias])
+    executor.migrate([("dref_django", "0011_primary_keys")])
+    database.migrate()
+    database.migrate("dref_django", "0011")
+    assert database.sql(FORM) == never.sql(FORM)
+
+
+@pytest.mark.parametrize("damage", ["DROP TABLE dref_watch", "DROP FUNCTION dref_await_increments"])
+def test_doctor_reports_a_damaged_registry_and_migrate_repairs_it(make_database, damage):
+    database, shown = make_database(), StringIO()
+    database.migrate()
+    form = database.sql(FORM)
+    database.sql(damage)
+    with database.in_use(), suppress(SystemExit):
+        call_command("dref", "doctor", stdout=shown)
+    assert "dref.W039" in shown.getvalue()
+    assert "made what the database lacked" in database.migrate()
+    assert database.sql(FORM) == form
 
 
 def test_migration_waits_for_no_running_writer(make_database):

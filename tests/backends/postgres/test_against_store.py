@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 import pytest
@@ -39,7 +39,8 @@ from dref_django.core.commands import (
 )
 from dref_django.core.store import Event, Store
 from tests.backends.model.bystander import Bystander
-from tests.backends.postgres.conftest import MakeBackend
+from tests.backends.postgres.conftest import Database, MakeBackend
+from tests.backends.postgres.increments import watching_everything
 
 STEPS = 250
 NAMES = ("a", "b", "é", "z z")
@@ -50,6 +51,13 @@ BACKWARDS = (-3, -1000, -(10**6))
 OVER_RETENTION = (RETENTION // 2, RETENTION)
 ENTRY_KINDS = (Read, Check, Write, Write, Write, Add, Add, Delete, Expire, Find)
 LEASE_KINDS = (Acquire, Acquire, Acquire, Renew, Release, Release, Inspect, Break)
+
+
+@pytest.fixture(autouse=True)
+def watcher(database: Database) -> Iterator[None]:
+    """Without one, plain increments have no events."""
+    with watching_everything(database):
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -180,8 +188,8 @@ def listen_in(backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list
     """The events that the backend announces, afterwards or in the statement of a rare write."""
     events: list[Event] = []
 
-    def overheard(write, *arguments):
-        request = announcing(write, *arguments)
+    def overheard(write, *arguments, **keywords):
+        request = announcing(write, *arguments, **keywords)
 
         def read(rows):
             *row, is_announced = rows[0]

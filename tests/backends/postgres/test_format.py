@@ -16,12 +16,13 @@ from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Acquire, Add, Delete, Patch, Read, Release, Scan, Status, Write
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
+from tests.backends.postgres.increments import increment, never_slow  # noqa: F401
 from tests.support.listening import Listening, until
 from tests.support.patience import PATIENCE
 
 ROOT = Path(__file__).resolve().parents[3]
 SECTION = (ROOT / "docs/internals/format.md").read_text(encoding="utf-8").partition("\n## PostgreSQL\n")[2]
-READ_LIVE, WRITES, IS_HELD = re.findall(r"```sql\n(.*?)```", SECTION, re.DOTALL)
+READ_LIVE, WRITES, REGISTER, IS_HELD = re.findall(r"```sql\n(.*?)```", SECTION, re.DOTALL)
 
 
 @pytest.fixture
@@ -79,6 +80,19 @@ def test_notice_reads_as_documented(backend: PostgresBackend, database: Database
         [-1 - binascii.crc32(b"public") // 2],
         ["n", version, 0, int(Patch.FULL), b"hello", 10**9],
     ]
+
+
+@pytest.mark.usefixtures("never_slow")
+def test_program_that_registers_as_documented_hears_increments(backend: PostgresBackend, database: Database) -> None:
+    backend.execute([Read("visits")])  # the connection finds the registry
+    with psycopg.connect(database.url, autocommit=True) as listener:
+        listener.execute(f"LISTEN {documented_channel('dref', 'visits')}".encode())
+        for statement in REGISTER.splitlines():
+            listener.execute(statement.encode())
+        version = increment(backend, "visits").version
+        (notification,) = listener.notifies(timeout=PATIENCE, stop_after=1)
+    database.sql("DELETE FROM dref_watch WHERE session = 4711")
+    assert msgpack.unpackb(binascii.a2b_base64(notification.payload))[-1][:2] == ["visits", version]
 
 
 async def test_documented_notice_is_heard(backend: PostgresBackend, database: Database) -> None:

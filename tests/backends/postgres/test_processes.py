@@ -18,6 +18,7 @@ from dref_django.backends.postgres import PostgresBackend, blocked_rows, deadlin
 from dref_django.backends.postgres.channels import parse
 from dref_django.core.commands import Add, Notice, Read
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
+from tests.backends.postgres.increments import watching_everything
 from tests.backends.postgres.leases import take
 from tests.support.children import Child
 from tests.support.forked import STRICT
@@ -168,7 +169,7 @@ def test_process_that_ends_sends_its_last_notice(backend: PostgresBackend, datab
     (tmp_path / "last_words_settings.py").write_text(SETTINGS.format(url=database.url))
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "last_words_settings"}
     environment["PYTHONPATH"] = os.pathsep.join([str(tmp_path), str(ROOT)])
-    with psycopg.connect(database.url, autocommit=True) as listener:
+    with watching_everything(database) as listener:
         listener.execute(f"LISTEN {backend.channels.of_name('n')}".encode())
         program = PATIENT_EXIT + LAST_WORDS.format(prefix=backend.params.key_prefix)
         ended = subprocess.run(
@@ -187,7 +188,7 @@ def test_process_that_ends_sends_its_last_notice(backend: PostgresBackend, datab
 
 
 def test_counter_that_is_flushed_at_exit_is_announced(backend: PostgresBackend, database: Database) -> None:
-    with psycopg.connect(database.url, autocommit=True) as listener:
+    with watching_everything(database) as listener:
         listener.execute(f"LISTEN {backend.channels.of_name('n')}".encode())
         with Child(PATIENT_EXIT + "Counter('n', flush_interval=3600).increment(3)", backend) as child:
             assert child.ends() == 0

@@ -10,7 +10,6 @@ from django.utils.translation import gettext, gettext_noop, pgettext
 TEXTS: Final = (
     gettext_noop("reconnecting, values as of {since}"),
     gettext_noop("values may be old since {since}"),
-    gettext_noop("Reload"),
     gettext_noop("{label}, the last {window}"),
     gettext_noop("no values yet"),
     gettext_noop("now {value}, lowest {lowest}, highest {highest}"),
@@ -27,6 +26,7 @@ def script_texts() -> dict[str, str]:
     texts = {text: gettext(text) for text in TEXTS}
     texts["connecting"] = pgettext("dref status", "connecting")
     texts["live"] = pgettext("dref status", "live")
+    texts["Reload"] = pgettext("dref status", "Reload")
     translated = {text: translation for text, translation in texts.items() if translation != text}
     if not translated:
         return {}

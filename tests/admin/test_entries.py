@@ -117,7 +117,7 @@ def test_tabs_are_those_of_what_is_in_use(superuser, monkeypatch):
     def tabs(address=ROOT):
         return [title for title, _, _ in superuser.get(address).context["tabs"]]
 
-    for declared in ("limits", "schedules", "declared_series", "logs.declared_logs"):  # by other tests
+    for declared in ("limits", "schedules", "declared_series", "declared_logs"):  # by other tests
         monkeypatch.setattr(f"dref_django.admin.tabs.{declared}", lambda using: [])
     assert tabs() == ["Refs", "Locks", "Health"]
     assert tabs(f"{ROOT}limits/") == ["Refs", "Locks", "Limits", "Health"]

@@ -35,11 +35,11 @@ def test_delete_erases_it_after_the_value_is_gone(token):
 
 def test_add_and_rollout_erase_it():
     seats = Counter("seats", history=0)
-    beta = Flag("beta", history=0)
+    beta = Flag("secret-beta", history=0)
     Counter("seats", history=5).set(1)
-    Flag("beta", history=5).set(True)
+    Flag("secret-beta", history=5).set(True)
     assert "Erased" in dref("add", "seats").err
-    assert "Erased" in dref("rollout", "beta", "--percent=5").err
+    assert "Erased" in dref("rollout", "secret-beta", "--percent=5").err
     assert seats.history() == beta.history() == []
 
 

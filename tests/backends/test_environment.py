@@ -130,7 +130,7 @@ class TestRedis:
     def test_lists_may_be_text(self):
         assert self.read(URL="redis://a:1, redis://b:2", CLUSTER="yes").server.seeds == (("a", 1), ("b", 2))
         assert self.read(URL="redis://:x,y@a").server.arguments["password"] == "x,y"
-        assert self.read(SENTINELS="a:1;[::1]:2").server.sentinels == (("a", 1), ("::1", 2))
+        assert self.read(SENTINELS="a:1,[::1]:2").server.sentinels == (("a", 1), ("::1", 2))
 
 
 class TestRaft:
@@ -139,10 +139,14 @@ class TestRaft:
 
     @pytest.mark.parametrize(
         "text",
-        ['"a:1,b"', "'a:1', 'b'", '["a:1", "b"]', "[a:1, b]", "('a:1', 'b')", "a:1;b;", "a:1\r\nb\r\n", " a:1 , b "],
+        ['"a:1,b"', "'a:1', 'b'", '["a:1", "b"]', "[a:1, b]", "('a:1', 'b')", "a:1,b,", "a:1\r\nb\r\n", " a:1 , b "],
     )
     def test_spellings_of_addresses(self, tmp_path, text):
         assert self.read(tmp_path, DREF_NODE_ADDRESSES=text, DREF_PORT='"2"\r').nodes == ("a:1", "b:2")
+
+    def test_semicolons_are_no_separators(self, tmp_path):
+        with pytest.raises(ImproperlyConfigured, match="separate addresses with commas"):
+            self.read(tmp_path, DREF_NODE_ADDRESSES="a:1;b;")
 
     def test_addresses_in_brackets_are_no_list(self, tmp_path):
         assert self.read(tmp_path, DREF_NODE_ADDRESSES="[::1],[::2]").nodes == ("[::1]:8082", "[::2]:8082")

@@ -46,7 +46,7 @@ async def test_refused_prefix_leaves_the_listener_up(make_backend, without_patte
 
 def test_refused_prefix_is_served_by_the_heartbeat(settings, without_patterns):
     backend = {"BACKEND": "redis", "TIMEOUT": PATIENCE, "HEARTBEAT": 0.05, "OPTIONS": {"URL": without_patterns.url}}
-    settings.DREF_BACKEND = settings.DREF_TEST_BACKEND = backend
+    settings.DREF_BACKEND = backend
     with watch("room.*", timeout=PATIENCE) as changes:
         Counter("room.guests").increment()
         change = next(changes)

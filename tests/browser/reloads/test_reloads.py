@@ -21,7 +21,6 @@ from tests.support.servers import RedisServer
 
 DIFFERENCES = {
     "default": "changed-default",
-    "block of rollout": "changes-that-blocks-miss",
     "untyped": "value-of-another-kind",
     "ref field of a deleted row": "field-of-a-deleted-row",
     "room": "room-before-connecting",

@@ -86,7 +86,7 @@ def test_presence_shows_who_has_the_dashboard_open_and_health_what_the_back_end_
         visitor.page.open(f"{demo.addresses[-1]}cluster/")
         visitor.page.wait_for(f"document.querySelector('#here').textContent.includes('{SUPERUSER}')")
         room = awaited(staff, f"{REFS}presence/", "demo", 1, "0")
-        assert "1" in room[2].split(", ")  # the key of that user; the others are pages of earlier tests
+        assert f"{SUPERUSER} (1)" in room[2].split(", ")  # the others are pages of earlier tests
         staff.visit(f"{REFS}health/")
         assert staff.texts(".dref-state") == ["READY"]
         assert {"read latency", "listener of this process"} <= set(staff.texts(".dref-facts dt"))

@@ -8,6 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from decimal import Decimal
 from http.client import HTTPException
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from urllib.error import HTTPError
 
 import pytest
@@ -89,9 +91,10 @@ def assert_page_agrees_with_the_orders(page, demo):
     assert min(left) >= 0
 
 
-def test_totals_agree_with_the_orders_after_nodes_were_stopped_and_killed(tmp_path):
+def test_totals_agree_with_the_orders_after_nodes_were_stopped_and_killed():
     buyers = Buyers()
-    with Launcher(tmp_path) as demo:
+    # Not `tmp_path`, which can be too long for the nodes' Unix sockets.
+    with TemporaryDirectory() as folder, Launcher(Path(folder)) as demo:
         one, two, three = demo.ports
         staff = {port: demo.visitor(port) for port in demo.ports}
         with buyers.buying([demo.visitor(port) for port in demo.ports]):

@@ -13,7 +13,7 @@ from docutils import nodes
 from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
-from dref_django.core.signatures import signature_of
+from dref_django.core.introspection.signatures import signature_of
 
 HELP_WIDTH = 80
 """Characters of a line that the site shows without scrolling."""

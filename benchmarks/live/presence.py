@@ -119,7 +119,7 @@ class Page:
         self._ends_at = 0.0
 
     def poll(self, meter: Meter) -> None:
-        from dref_django.locks.presence_visits import DUE
+        from dref_django.locks.presence.presence_visits import DUE
 
         now = self._site.clock.monotonic()
         question = {**self._state, "seen": "".join(self._seen.values())}
@@ -137,7 +137,7 @@ class Page:
 
 def fill(site: Site, rooms: int) -> None:
     from dref_django.core.commands import Write
-    from dref_django.locks.presence_visits import Visit
+    from dref_django.locks.presence.presence_visits import Visit
 
     for start in range(0, rooms, 500):
         visits = [Visit(f"other-{number}", "tab") for number in range(start, min(start + 500, rooms))]
@@ -147,7 +147,7 @@ def fill(site: Site, rooms: int) -> None:
 def measure(site: Site, members: int, name: str) -> list[Sequence[str]]:
     from dref_django import Counter, Presence
     from dref_django.backends.flows import drive
-    from dref_django.locks.presence_visits import Visit
+    from dref_django.locks.presence.presence_visits import Visit
 
     plain = Page(site, 0)
     pages = [Page(site, number, name) for number in range(members)]

@@ -13,7 +13,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
 
 from dref_django.core.addresses import full_path
-from dref_django.core.partial_work import cause_of
+from dref_django.core.errors.partial_work import cause_of
 from dref_django.exceptions import OutcomeUnknown
 
 from . import audit, rights

@@ -13,7 +13,8 @@ from dref_django.core.commands import Scan
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError
 from dref_django.limits.catalog import limits
-from dref_django.locks import inspection, presence_publisher
+from dref_django.locks import inspection
+from dref_django.locks.presence import presence_publisher
 from dref_django.logs.log import declared_logs
 from dref_django.logs.pages import REGISTER
 from dref_django.schedules import undeclared

@@ -56,32 +56,32 @@ class RefAdmin(EntryAdmin):
             wrapped = endpoint(self.admin_site.admin_view(self._with_layout(view, entry)))
             return path(route, wrapped, name=f"dref_django_{entry._meta.model_name}_{name}")
 
-        locks = page("locks/", "locks.listing", "locks")
+        locks = page("locks/", "inspector.locks.listing", "locks")
         return [
-            page("", "ref_list.listing", "changelist"),
-            page("settings/", "settings.listing", "changelist", RefSettings),
-            page("settings/<str:object_id>/form/", "settings.form", "form", RefSettings),
-            page("settings/<str:object_id>/change/", "ref_detail.one", "change", RefSettings),
-            page("settings/<str:object_id>/reset/", "ref_detail.remove", "remove", RefSettings),
-            page("flags/", "flags.listing", "changelist", RefFlag),
-            page("flags/<str:object_id>/change/", "flags.one", "change", RefFlag),
+            page("", "refs.ref_list.listing", "changelist"),
+            page("settings/", "refs.settings.listing", "changelist", RefSettings),
+            page("settings/<str:object_id>/form/", "refs.settings.form", "form", RefSettings),
+            page("settings/<str:object_id>/change/", "refs.ref_detail.one", "change", RefSettings),
+            page("settings/<str:object_id>/reset/", "refs.ref_detail.remove", "remove", RefSettings),
+            page("flags/", "flags.flags.listing", "changelist", RefFlag),
+            page("flags/<str:object_id>/change/", "flags.flags.one", "change", RefFlag),
             locks,
             path("locks/", locks.callback, name="dref_django_reflock_changelist"),  # the index links to this name
-            page("locks/break/", "locks.breaking", "break"),
-            page("elections/", "locks.elections", "elections"),
-            page("presence/", "presence.presence", "presence"),
-            page("schedules/", "schedules.listing", "schedules"),
-            page("schedules/times/", "schedule_times.form", "schedule_times"),
-            page("series/", "series.listing", "series"),
-            page("series/chart/", "series.one", "one_series"),
-            page("logs/", "logs.listing", "logs"),
-            page("logs/events/", "logs.one", "log"),
-            page("logs/consumer/", "consumers.one", "consumer"),
-            page("limits/", "limits.listing", "limits"),
-            page("health/", "health.health", "health"),
-            page("health/accept/", "health.accept_store", "accept"),
-            page("<path:object_id>/change/", "ref_detail.one", "change"),
-            page("<path:object_id>/delete/", "ref_detail.remove", "remove"),
+            page("locks/break/", "inspector.locks.breaking", "break"),
+            page("elections/", "inspector.locks.elections", "elections"),
+            page("presence/", "inspector.presence.presence", "presence"),
+            page("schedules/", "inspector.schedules.listing", "schedules"),
+            page("schedules/times/", "inspector.schedule_times.form", "schedule_times"),
+            page("series/", "inspector.series.listing", "series"),
+            page("series/chart/", "inspector.series.one", "one_series"),
+            page("logs/", "inspector.logs.listing", "logs"),
+            page("logs/events/", "inspector.logs.one", "log"),
+            page("logs/consumer/", "inspector.consumers.one", "consumer"),
+            page("limits/", "inspector.limits.listing", "limits"),
+            page("health/", "inspector.health.health", "health"),
+            page("health/accept/", "inspector.health.accept_store", "accept"),
+            page("<path:object_id>/change/", "refs.ref_detail.one", "change"),
+            page("<path:object_id>/delete/", "refs.ref_detail.remove", "remove"),
         ]
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -103,7 +103,7 @@ class RefAdmin(EntryAdmin):
         view: View = import_string(f"{__package__}.{dotted}")
 
         def wrapped(request: HttpRequest, **kwargs: Any) -> HttpResponse:
-            if dotted == "ref_list.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
+            if dotted == "refs.ref_list.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
             layout = Layout(self, request, _alias(request), entry)
             with messages_in(layout.language):

@@ -1,1 +1,1 @@
-"""The base layer. It depends on no backend. Begin with `commands.py`; `store.py` says what each one does."""
+"""The base layer. It depends on no backend. Begin with `commands.py`; `store/` says what each one does."""

@@ -5,7 +5,7 @@
         featured = DRefFlagField(default=False)
 
 `article.views` is a ref of that row with the whole API; there is no column. Begin with `definitions.py`, the fields
-as Django sees them, then `row_refs.py`, the ref of one row. `reading/row_values.py` shows where a page gets its value.
+as Django sees them, then `rows/`, the ref of one row. `reading/row_values.py` shows where a page gets its value.
 """
 
 from __future__ import annotations

@@ -19,8 +19,8 @@ from uuid import UUID
 from django.utils import translation
 from django.utils.functional import Promise
 
-from dref_django.core.caught_errors import noting_breaks, raise_if_fatal
 from dref_django.core.codecs import type_of_default
+from dref_django.core.errors.caught_errors import noting_breaks, raise_if_fatal
 from dref_django.refs.base import UNSET
 
 

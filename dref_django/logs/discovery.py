@@ -13,7 +13,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from typing import Final
 
-from dref_django.core.app_modules import app_modules, modules_matching
+from dref_django.core.introspection.app_modules import app_modules, modules_matching
 
 _DECLARES: Final = re.compile(rb"from dref_django[\w.]* import (\([^)]*|.*)\bLog\b|\bdref_django\.Log\b|\.consumer\(")
 

@@ -11,7 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.missing import ADVICE
-from dref_django.core.guarded_checks import run_check
+from dref_django.core.errors.guarded_checks import run_check
 from dref_django.limits.checks import check_proxies
 
 from .checks import PROBE_TIMEOUT

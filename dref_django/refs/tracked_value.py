@@ -20,8 +20,8 @@ from dref_django.core.commands import (
     Ttl,
     Write,
 )
-from dref_django.core.splices import make_splice
-from dref_django.core.store import Store
+from dref_django.core.store.splices import make_splice
+from dref_django.core.store.store import Store
 
 UNREAD: Final = Reply(Status.APPLIED)
 """The placeholder for the stored value, when a transaction sets a ref that it has not read."""

@@ -9,7 +9,7 @@ from django.contrib.auth import get_user_model
 from django.core.exceptions import FieldDoesNotExist, ValidationError
 
 from dref_django.backends import tenancy
-from dref_django.core.caught_errors import raise_if_fatal, savepoint
+from dref_django.core.errors.caught_errors import raise_if_fatal, savepoint
 
 from .rollout import Rollout, report_mismatch
 from .texts import items_of

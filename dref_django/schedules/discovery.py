@@ -15,7 +15,7 @@ from typing import Final
 
 from django.apps import AppConfig, apps
 
-from dref_django.core.app_modules import app_modules, modules_matching
+from dref_django.core.introspection.app_modules import app_modules, modules_matching
 
 logger = logging.getLogger("dref_django")
 

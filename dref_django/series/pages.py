@@ -12,7 +12,7 @@ from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Data, Reply, Write
 from dref_django.core.names import GROUP_SEPARATOR, RESERVED
-from dref_django.core.splices import make_splice
+from dref_django.core.store.splices import make_splice
 from dref_django.exceptions import InvalidValue
 
 from .buckets import EXACT, Bucket, places_of

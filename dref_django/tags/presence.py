@@ -14,8 +14,8 @@ from dref_django.backends import settings as conf
 from dref_django.backends import tenancy
 from dref_django.live import settings
 from dref_django.live.sources.rooms import VIEWERS
-from dref_django.locks.names import is_row
-from dref_django.locks.presence import room_name
+from dref_django.locks.decorators.names import is_row
+from dref_django.locks.presence.presence import room_name
 from dref_django.refs.ref import ref_for
 
 from .elements import attributes_of, carried

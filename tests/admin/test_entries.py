@@ -11,7 +11,7 @@ from django.urls import path
 
 import dref_django.admin
 from dref_django import DRef, Election, Flag, Log, Presence, Series
-from dref_django.admin import settings as settings_pages
+from dref_django.admin.refs import settings as settings_pages
 from dref_django.models import Ref
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url

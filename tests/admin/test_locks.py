@@ -38,7 +38,7 @@ def take_and_release(count):
 
 
 def test_held_lock_is_on_the_first_page_behind_many_released_ones(superuser, monkeypatch):
-    monkeypatch.setattr("dref_django.admin.locks.SCAN_SIZE", 40)
+    monkeypatch.setattr("dref_django.admin.inspector.locks.SCAN_SIZE", 40)
     monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", FOR_EVER)
     take_and_release(110)
     with lock("report"):
@@ -46,8 +46,8 @@ def test_held_lock_is_on_the_first_page_behind_many_released_ones(superuser, mon
 
 
 def test_paging_shows_each_held_lock_once(superuser, monkeypatch):
-    monkeypatch.setattr("dref_django.admin.locks.PAGE", 2)
-    monkeypatch.setattr("dref_django.admin.locks.SCAN_SIZE", 4)
+    monkeypatch.setattr("dref_django.admin.inspector.locks.PAGE", 2)
+    monkeypatch.setattr("dref_django.admin.inspector.locks.SCAN_SIZE", 4)
     monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", 0)
     take_and_release(14)
     names = [f"order:{number:03}" for number in (5, 6, 7, 12, 13)]

@@ -8,7 +8,7 @@ import pytest
 from django.test import Client
 
 from dref_django import Presence
-from dref_django.admin import presence
+from dref_django.admin.inspector import presence
 from tests.admin.conftest import ROOT
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("any_backend")]

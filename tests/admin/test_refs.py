@@ -62,7 +62,7 @@ class TestList:
         assert "There are no more." in text_of(superuser.get(ROOT, {"after": "z"}))
         for number in range(3):
             Counter(f"a{number}", group="dref.own").set(1)
-        monkeypatch.setattr("dref_django.admin.ref_list.PAGE", 1)
+        monkeypatch.setattr("dref_django.admin.refs.ref_list.PAGE", 1)
         monkeypatch.setattr("dref_django.refs.catalog.SCANS_PER_PAGE", 1)
         monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", 0)
         assert "None found so far." in text_of(superuser.get(ROOT, {"prefix": "dref.own"}))

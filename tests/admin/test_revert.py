@@ -6,7 +6,7 @@ from decimal import Decimal
 import pytest
 
 from dref_django import Counter, DRef, Flag
-from dref_django.admin import flags
+from dref_django.admin.flags import flags
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url
 from tests.admin.history_rows import revert

@@ -3,7 +3,8 @@
 import pytest
 
 from dref_django import Counter, DRef, Election, Flag, Limit, Log, Presence, Series, lock, schedule
-from dref_django.admin import ref_list, search
+from dref_django.admin import search
+from dref_django.admin.refs import ref_list
 from dref_django.refs import catalog
 from tests.admin.conftest import ROOT
 from tests.admin.page_text import said, words

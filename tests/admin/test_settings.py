@@ -14,7 +14,7 @@ from django.core.validators import MaxValueValidator, MinValueValidator, validat
 from django.utils import translation
 
 from dref_django import Counter, DRef, Flag, InvalidValue
-from dref_django.admin.editor import Editor
+from dref_django.admin.refs.editor import Editor
 from dref_django.refs import catalog
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url

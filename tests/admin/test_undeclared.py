@@ -3,7 +3,7 @@
 import pytest
 
 from dref_django import DRef, Flag
-from dref_django.admin import ref_list
+from dref_django.admin.refs import ref_list
 from dref_django.refs import catalog
 from dref_django.rollouts.flag import flag_for
 from tests.admin.conftest import ROOT, change_url

@@ -8,8 +8,8 @@ from typing import Any
 
 from dref_django.backends import Params
 from dref_django.backends.memory import MemoryBackend
-from dref_django.core import store
 from dref_django.core.commands import Add, Command, Delete, Read, Write
+from dref_django.core.store import store
 
 BEFORE, AFTER = [1, None, b"old", b"gone"], [2, 5, b"new", None]
 

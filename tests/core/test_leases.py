@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dref_django.core.commands import RESERVATION, Acquire, Break, Inspect, Release, Renew, Reply, Status, Wake
-from dref_django.core.store import Store
+from dref_django.core.store.store import Store
 
 NOW = 1_790_000_000_000_000
 TTL = 30_000_000

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dref_django.core.commands import MAX_LIMIT, MAX_PERIOD, Read, Status, Take, Window
-from dref_django.core.sliding_window import SLICES, Room, read_tallies, room_in, take
-from dref_django.core.store import Store
+from dref_django.core.store.sliding_window import SLICES, Room, read_tallies, room_in, take
+from dref_django.core.store.store import Store
 
 NOW = 1_790_000_000_000_000
 SECOND = 1_000_000

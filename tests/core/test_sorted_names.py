@@ -4,10 +4,10 @@ from unittest import mock
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dref_django.core import sorted_names
 from dref_django.core.commands import Acquire, Write
-from dref_django.core.sorted_names import CHUNK, NameMap, SortedNames
-from dref_django.core.store import Store
+from dref_django.core.store import sorted_names
+from dref_django.core.store.sorted_names import CHUNK, NameMap, SortedNames
+from dref_django.core.store.store import Store
 
 names = st.text("\0a\U0010ffff", max_size=3)
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dref_django.core.codecs import MsgpackCodec
 from dref_django.core.commands import Splice
-from dref_django.core.splices import SPLICE_OVERHEAD, apply_splice, make_splice
+from dref_django.core.store.splices import SPLICE_OVERHEAD, apply_splice, make_splice
 
 few_bytes = st.binary(max_size=64) | st.text("ab", max_size=80).map(str.encode)
 

@@ -27,7 +27,7 @@ from dref_django.core.commands import (
     Write,
     check_name,
 )
-from dref_django.core.store import Store
+from dref_django.core.store.store import Store
 from dref_django.exceptions import InvalidName
 from tests.backends.model.commands import STEPS, batches, resolved
 

@@ -4,7 +4,7 @@ from importlib import import_module
 
 import pytest
 
-from dref_django.core.time_limits import call_for_each, is_time_limit
+from dref_django.core.errors.time_limits import call_for_each, is_time_limit
 from tests.support.strikes import TimeLimit
 
 

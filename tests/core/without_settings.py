@@ -5,7 +5,7 @@ import asyncio
 from dref_django import DRef, LockLost, backends, lock
 from dref_django.backends.memory import MemoryBackend
 from dref_django.locks.inspection import break_lock
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
 from tests.support.patience import FOR_EVER, PATIENCE
 
 

@@ -19,7 +19,7 @@ from dref_django.core import event_loop
 from dref_django.core.process import lifecycle
 from dref_django.locks import handle
 from dref_django.locks.inspection import break_lock
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 

@@ -14,7 +14,7 @@ from dref_django.core.process import lifecycle
 from dref_django.fields.lifecycle import early_writes
 from dref_django.fields.mirror.flusher import Flusher
 from dref_django.locks import read_write
-from dref_django.locks.backlog import Backlog, Job
+from dref_django.locks.leases.backlog import Backlog, Job
 from dref_django.refs import declared
 from dref_django.testing import isolate
 from tests.support.between_calls import between_calls

@@ -25,7 +25,9 @@ ANSWERED = set()
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("dref_django.locks.lease.until_recheck", lambda *_: ANSWERED.add(threading.get_ident()) or 0.05)
+    monkeypatch.setattr(
+        "dref_django.locks.leases.lease.until_recheck", lambda *_: ANSWERED.add(threading.get_ident()) or 0.05
+    )
     monkeypatch.setattr("dref_django.streams.outages.RETRY", 0.05)
 
 
@@ -116,7 +118,7 @@ def test_waits_without_a_timeout_may_begin_in_an_outage(lab, caplog):
 
 def test_time_that_ends_in_an_outage_raises_unavailable(redis_lab, caplog, monkeypatch):
     now = [0.0]
-    for module in ("locks.lease", "streams.outages"):
+    for module in ("locks.leases.lease", "streams.outages"):
         monkeypatch.setattr(f"dref_django.{module}.clock", lambda: now[0])
     with redis_lab.here(proxied=False) as direct, redis_lab.here() as alias, lock("job", using=direct):
         wait = begin(enter, lock("job", timeout=40, using=alias))

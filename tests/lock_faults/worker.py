@@ -28,10 +28,11 @@ from django.db import connections  # noqa: E402
 
 from dref_django import DRefError, LockLost, backends, lock  # noqa: E402
 from dref_django.core.clock import clock  # noqa: E402
-from dref_django.locks import handle, lease  # noqa: E402
+from dref_django.locks import handle  # noqa: E402
 from dref_django.locks.handle import LockHandle  # noqa: E402
-from dref_django.locks.lease import MARGIN, RECHECK  # noqa: E402
-from dref_django.locks.renewal import RENEWALS, renewer_of  # noqa: E402
+from dref_django.locks.leases import lease  # noqa: E402
+from dref_django.locks.leases.lease import MARGIN, RECHECK  # noqa: E402
+from dref_django.locks.leases.renewal import RENEWALS, renewer_of  # noqa: E402
 from tests.settings import postgres_alias  # noqa: E402
 
 _mutex = threading.Lock()

@@ -92,7 +92,7 @@ def clock(request: pytest.FixtureRequest, tmp_path: Path) -> SharedClock:
 def no_rechecks(clock: SharedClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """A waiter that nobody wakes sleeps until its timeout, and fails."""
     monkeypatch.setattr(
-        "dref_django.locks.lease.until_recheck", lambda _, deadline: min(deadline - SYSTEM.monotonic(), FOR_EVER)
+        "dref_django.locks.leases.lease.until_recheck", lambda _, deadline: min(deadline - SYSTEM.monotonic(), FOR_EVER)
     )
 
 
@@ -113,5 +113,5 @@ def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
 def _no_early_renewals() -> Iterator[None]:
     """On a busy machine, an early renewal would add a request. It could also hide that a notification is missing."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dref_django.locks.renewal.EARLY_RENEWAL", FOR_EVER)
+        patch.setattr("dref_django.locks.leases.renewal.EARLY_RENEWAL", FOR_EVER)
         yield

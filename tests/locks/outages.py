@@ -18,9 +18,9 @@ class TwoShards(ScriptedLockBackend):
 
 @pytest.fixture
 def backend(settings, monkeypatch):
-    monkeypatch.setattr("dref_django.locks.backlog.FIRST_PAUSE", 0.002)
-    monkeypatch.setattr("dref_django.locks.backlog.LONGEST_PAUSE", 0.01)
-    monkeypatch.setattr("dref_django.locks.backlog.TURN", 0.01)
+    monkeypatch.setattr("dref_django.locks.leases.backlog.FIRST_PAUSE", 0.002)
+    monkeypatch.setattr("dref_django.locks.leases.backlog.LONGEST_PAUSE", 0.01)
+    monkeypatch.setattr("dref_django.locks.leases.backlog.TURN", 0.01)
     setting = {"BACKEND": "tests.locks.outages.TwoShards", "TIMEOUT": 0.01}
     settings.DREF_BACKEND = setting
     settings.DREF_BACKENDS = {"other": setting}

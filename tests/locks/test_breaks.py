@@ -7,7 +7,7 @@ import pytest
 from dref_django import Election, ReadWriteLock, Semaphore, lock
 from dref_django.core.commands import Renew
 from dref_django.locks.inspection import break_lock, locks
-from dref_django.locks.renewal import EARLY_RENEWAL
+from dref_django.locks.leases.renewal import EARLY_RENEWAL
 from dref_django.streams.hub import FeedStatus, get_hub
 from tests.locks.scripted import once
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -23,13 +23,13 @@ HOLDERS = {
 
 @pytest.fixture(autouse=True)
 def _early_renewals(_no_early_renewals, monkeypatch):
-    monkeypatch.setattr("dref_django.locks.renewal.EARLY_RENEWAL", EARLY_RENEWAL)
+    monkeypatch.setattr("dref_django.locks.leases.renewal.EARLY_RENEWAL", EARLY_RENEWAL)
 
 
 @pytest.fixture
 def system_clock(clock, monkeypatch):
     """A clock that the test moves, and that counts as the system's."""
-    monkeypatch.setattr("dref_django.locks.renewal.SYSTEM", clock)
+    monkeypatch.setattr("dref_django.locks.leases.renewal.SYSTEM", clock)
     return clock
 
 

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.usefixtures("backend", "frequent_checks"), pytest.mark
 
 @pytest.fixture
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr("dref_django.locks.deadlocks.CHECK_EVERY", 0.02)
+    monkeypatch.setattr("dref_django.locks.holding.deadlocks.CHECK_EVERY", 0.02)
 
 
 def one_after_the_other(first, second, barrier):

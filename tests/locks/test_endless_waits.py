@@ -10,7 +10,7 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections, transaction
 
 from dref_django import LockLost, LockTimeout, ReadWriteLock, Semaphore, lock
-from dref_django.locks.unbounded_waits import EndlessWait
+from dref_django.locks.holding.unbounded_waits import EndlessWait
 from tests.locks.observing import has_no_leases
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -32,7 +32,7 @@ OWN_LOCK = "wait forever for .* 'a', which it holds itself.*reentrant=True"
 @pytest.fixture
 def checks(monkeypatch):
     """Makes the checks frequent. `checks()` returns when a wait has passed several of them."""
-    monkeypatch.setattr("dref_django.locks.deadlocks.CHECK_EVERY", 0.01)
+    monkeypatch.setattr("dref_django.locks.holding.deadlocks.CHECK_EVERY", 0.01)
     passed = threading.Semaphore(0)
     check = EndlessWait.check
 

@@ -12,7 +12,7 @@ import pytest
 from dref_django import InvalidName, LockLost, lock
 from dref_django.backends import Backend
 from dref_django.locks.inspection import abreak_lock, alock_info, alocks, break_lock, lock_info, locks
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
 from tests.locks.conftest import InThread
 from tests.locks.observing import until_awaited
 from tests.support.patience import PATIENCE

@@ -20,8 +20,8 @@ from dref_django.backends.memory import MemoryBackend
 from dref_django.core.commands import Acquire, Command, Inspect, Renew, Status
 from dref_django.locks.handle import LockHandle, notify_lost
 from dref_django.locks.inspection import abreak_lock, break_lock
-from dref_django.locks.lease import Grant
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.lease import Grant
+from dref_django.locks.leases.renewal import renewer_of
 from tests.locks.conftest import InThread
 from tests.locks.observing import is_free, together
 from tests.locks.scripted import ScriptedLockBackend, once

@@ -16,9 +16,9 @@ from dref_django.backends import Backend, Params, get_backend
 from dref_django.backends.memory import MemoryBackend
 from dref_django.core.commands import Command, Inspect, Renew, Reply, Scan, ScanLeases, Write
 from dref_django.locks.inspection import break_lock
-from dref_django.locks.presence import PresenceChange
-from dref_django.locks.presence_publisher import GROUP, lease_of, publisher_of
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
+from dref_django.locks.presence.presence import PresenceChange
+from dref_django.locks.presence.presence_publisher import GROUP, lease_of, publisher_of
 from dref_django.testing import ManualClock, isolate
 from tests.support.callers import Caller
 from tests.support.children import PATIENCE, Child
@@ -109,7 +109,7 @@ class TestMembers:
         assert writes < 500
 
     def test_join_rewrites_only_a_part_of_a_long_list(self, any_backend, peer, monkeypatch) -> None:
-        monkeypatch.setattr("dref_django.locks.presence_publisher.PART", 2)
+        monkeypatch.setattr("dref_django.locks.presence.presence_publisher.PART", 2)
         here, there = Presence("room", ttl=FOR_EVER), Presence("room", using=peer)
         for member in "abcde":
             here.join(member)
@@ -334,7 +334,7 @@ class TestBackEndAway:
     def test_join_that_cannot_be_written_has_not_happened_and_leaving_is_made_up_for(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("dref_django.locks.presence_publisher.RETRY", 0.01)
+        monkeypatch.setattr("dref_django.locks.presence.presence_publisher.RETRY", 0.01)
         with isolate():
             backend, room = get_backend(), Presence("room")
             room.join("alice")

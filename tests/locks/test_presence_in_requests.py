@@ -10,7 +10,7 @@ from django.http import HttpResponse, StreamingHttpResponse
 from django.urls import clear_url_caches, path
 
 from dref_django import Presence
-from dref_django.locks import presence_requests
+from dref_django.locks.presence import presence_requests
 from tests.support.patience import PATIENCE
 
 pytestmark = [pytest.mark.usefixtures("dref_isolated"), pytest.mark.django_db(transaction=True)]

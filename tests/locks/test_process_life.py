@@ -14,7 +14,7 @@ from pytest_django.fixtures import Settings
 from dref_django import DRef, LockLost, LockTimeout, backends, lock
 from dref_django.backends import Backend
 from dref_django.locks.inspection import break_lock, lock_info
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
 from tests.locks.forking import in_child
 from tests.locks.observing import is_free
 from tests.support.children import Child

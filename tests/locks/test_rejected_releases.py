@@ -10,7 +10,7 @@ import redis
 from dref_django import DRefError, OutcomeUnknown, lock
 from dref_django.backends.redis.keys import Keys
 from dref_django.core.commands import Acquire, Release
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
 from tests.locks.outages import assert_freed_after_a_long_outage, backend, having, leases, refuse  # noqa: F401
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until

@@ -10,7 +10,7 @@ from tests.support.patience import PATIENCE
 
 PROGRAM = """
 import ctypes, os, types
-from dref_django.locks.lease import new_owner
+from dref_django.locks.leases.lease import new_owner
 backend = types.SimpleNamespace(node_id=lambda: "node")
 is_original = ctypes.PyDLL(None).fork()  # like a restored snapshot, the copy runs no fork hooks
 os.write(1, new_owner(backend).encode() + b" ")

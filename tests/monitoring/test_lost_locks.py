@@ -6,7 +6,7 @@ import pytest
 
 from dref_django import DRef, Election, LockLost, Partitions, Presence, ReadWriteLock, Semaphore, lock
 from dref_django.core.commands import Break
-from dref_django.locks.renewal import renewer_of
+from dref_django.locks.leases.renewal import renewer_of
 from dref_django.monitoring import metrics
 from tests.monitoring.registries import registry  # noqa: F401 (a fixture)
 from tests.support.patience import FOR_EVER, PATIENCE

@@ -8,7 +8,7 @@ from django.core.management import call_command
 from dref_django import LockTimeout, lock
 from dref_django.backends import get_backend
 from dref_django.core.commands import Acquire, ScanLeases
-from dref_django.locks import lease
+from dref_django.locks.leases import lease
 from tests.other_languages import manual
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until

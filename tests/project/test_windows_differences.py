@@ -30,7 +30,7 @@ from dref_django.core.clock import clock, real_monotonic
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.hooks import background_session
 from dref_django.core.process.posix import input_probe, wait_for_socket
-from dref_django.locks.renewal import LeaseRenewer
+from dref_django.locks.leases.renewal import LeaseRenewer
 from tests.support.dead_server import DEAD_PORT
 from tests.support.examples import ROOT
 from tests.support.patience import PATIENCE

@@ -129,7 +129,7 @@ async def test_transaction_that_is_cancelled_in_its_body_logs_nothing(caplog):
 @pytest.mark.parametrize("method", ["update", "transact"])
 async def test_change_in_a_handler_of_a_cancellation_releases_its_lease_before_it_returns(backend, method, monkeypatch):
     # The renewal thread would often be fast enough to hide a release that was left to it.
-    monkeypatch.setattr("dref_django.locks.renewal.LeaseRenewer.release_soon", lambda *args: None)
+    monkeypatch.setattr("dref_django.locks.leases.renewal.LeaseRenewer.release_soon", lambda *args: None)
     change = ContendedIncrement(Counter("a"))
 
     async def work():

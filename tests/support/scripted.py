@@ -12,7 +12,7 @@ from dref_django.backends.memory import MemoryBackend, MemoryFeed
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
 from dref_django.core.commands import Command, Data, Notice, Reply, Write
-from dref_django.core.store import Event
+from dref_django.core.store.store import Event
 from tests.support.patience import FOR_EVER, PATIENCE
 
 

@@ -14,8 +14,7 @@ from django.utils.translation import templatize
 
 PACKAGE = Path(__file__).resolve().parents[2] / "dref_django"
 LOCALES = sorted(path.name for path in (PACKAGE / "locale").iterdir() if path.is_dir())
-OPERATORS_MODULES = ("consumers", "health", "limits", "locks", "logs", "presence", "ref_list", "schedule_times")
-OPERATORS_MODULES += ("schedules", "series", "tabs")
+OPERATORS_MODULES = ("admin/inspector/*.py", "admin/refs/ref_list.py", "admin/tabs.py")
 OWNERS_TEMPLATES = ("editor", "editor_actions", "flag", "flags", "history", "page", "ref", "remove", "search")
 OWNERS_TEMPLATES += ("editor_errors", "last_change", "live_list", "no_rows", "settings", "settings_list")
 OWNERS_TEMPLATES += ("flag_groups", "sheet_errors")
@@ -32,7 +31,7 @@ def sources():
     """The Python code of each file whose texts are translated. Those of the operator's pages are not."""
     for path in sorted(PACKAGE.rglob("*.py")):
         code = path.read_text(encoding="utf-8")
-        is_operators = path.parent.name == "admin" and path.stem in OPERATORS_MODULES
+        is_operators = any(map(path.match, OPERATORS_MODULES))
         if not is_operators and ("gettext" in code or path.parent.name == "rollouts"):
             yield path, code
     for name in OWNERS_TEMPLATES:

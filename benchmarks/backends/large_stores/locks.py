@@ -50,7 +50,7 @@ class Lists(Kind):
     """presence lists"""
 
     def add(self, some: range) -> None:
-        from dref_django.locks.presence_publisher import publisher_of
+        from dref_django.locks.presence.presence_publisher import publisher_of
 
         for written in [publisher_of(self.backend, LONG).join(*self.place(n), {}) for n in some]:
             written.result()

@@ -28,8 +28,8 @@ from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import ABSENT, Notice, Patch, Row, Write
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.names import grouped
-from dref_django.core.splices import apply_splice
-from dref_django.core.store import Event
+from dref_django.core.store.splices import apply_splice
+from dref_django.core.store.store import Event
 from dref_django.exceptions import Unavailable
 
 from .feeds import Subscriber

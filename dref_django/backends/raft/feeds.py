@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from dref_django.backends.base import Sink, hand_over
 from dref_django.core.commands import Wake
-from dref_django.core.store import Event
+from dref_django.core.store.store import Event
 
 MAX_QUEUED: Final = 10_000
 """Maximum deliveries that wait for the background loop. Further ones are dropped, and a resync follows."""

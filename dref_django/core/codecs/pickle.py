@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 from typing import Final
 
-from dref_django.core.time_limits import raise_if_time_limit
+from dref_django.core.errors.time_limits import raise_if_time_limit
 
 from .errors import Refused, a_kind
 from .scalars import TEXT

@@ -11,7 +11,7 @@ import typing
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, get_args, get_origin
 
-from dref_django.core.time_limits import raise_if_time_limit
+from dref_django.core.errors.time_limits import raise_if_time_limit
 
 from .converter import Conversion, Converter, UnsupportedAnnotation, converter_of
 from .errors import Refused, key_step

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from dref_django.core.time_limits import call_for_each, is_interruption, is_time_limit
+from dref_django.core.errors.time_limits import call_for_each, is_interruption, is_time_limit
 
 from .savepoints import Savepoints
 

@@ -18,7 +18,7 @@ from django.db import DatabaseError, connections, migrations, models, router, tr
 from django.db.migrations.loader import MigrationLoader
 
 from dref_django.backends.identity import database
-from dref_django.core.caught_errors import raise_if_fatal, savepoint
+from dref_django.core.errors.caught_errors import raise_if_fatal, savepoint
 from dref_django.core.tables import has_table
 from dref_django.fields.conversions.old_columns import all_rows
 from dref_django.fields.defaults import Description, describe

@@ -21,8 +21,9 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django import backends
 from dref_django.core.hooks import atomic_blocks, own_hooks, transaction_end
-from dref_django.fields import row_origin, row_state
+from dref_django.fields import row_state
 from dref_django.fields.row_state import Loaded
+from dref_django.fields.rows import row_origin
 
 from . import assigned, deleted_values, outcomes
 from .writes import Key, PendingWrite, apply

@@ -10,13 +10,14 @@ from typing import Any
 from django.db import DatabaseError, models
 
 from dref_django import backends
-from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.commands import Reply
+from dref_django.core.errors.caught_errors import raise_if_fatal
 from dref_django.exceptions import DRefError, InvalidValue
-from dref_django.fields import row_origin, row_state
+from dref_django.fields import row_state
 from dref_django.fields.databases import ownership
 from dref_django.fields.mirror import markers
 from dref_django.fields.row_state import Edited, Staged
+from dref_django.fields.rows import row_origin
 
 from . import early_writes
 from .orphans import existing

@@ -30,7 +30,7 @@ from dref_django.exceptions import DRefError
 from dref_django.fields import names
 from dref_django.fields.definitions import DRefField
 from dref_django.fields.names import Label
-from dref_django.fields.row_refs import RowRef
+from dref_django.fields.rows.row_refs import RowRef
 from dref_django.refs.declared import known_ref
 from dref_django.rollouts.flag import ROLLOUTS
 

@@ -15,7 +15,7 @@ from dref_django.core.process import lifecycle
 from dref_django.live.protocol.json_view import to_json, view_of
 from dref_django.live.rendering.parts import Part
 from dref_django.live.sources.rooms import VIEWERS, value_of
-from dref_django.locks.presence import read_room
+from dref_django.locks.presence.presence import read_room
 
 LONGEST: Final = 15.0
 """The most seconds for which a copy is used. Processes of releases before 0.14 do not change the version."""

@@ -26,8 +26,8 @@ from dref_django.exceptions import Unavailable, ValueTooLarge
 from dref_django.live import policy as policies
 from dref_django.live.protocol import wire
 from dref_django.live.sources.rooms import VIEWERS, room_of
-from dref_django.locks.presence import checked_info
-from dref_django.locks.presence_visits import HIDDEN, Visit
+from dref_django.locks.presence.presence import checked_info
+from dref_django.locks.presence.presence_visits import HIDDEN, Visit
 
 from . import timeouts
 from .watch_list import WatchList, asking, result_of, whole_name

@@ -8,7 +8,7 @@ from typing import Any
 
 from dref_django.backends.base import Backend
 from dref_django.core.codecs import get_codec
-from dref_django.locks.lease import new_owner
+from dref_django.locks.leases.lease import new_owner
 from dref_django.streams.change import RawChange
 
 

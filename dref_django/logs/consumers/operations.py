@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from dref_django.core.caught_errors import raise_if_fatal
-from dref_django.core.partial_work import cause_of
+from dref_django.core.errors.caught_errors import raise_if_fatal
+from dref_django.core.errors.partial_work import cause_of
 from dref_django.exceptions import InvalidValue, OutcomeUnknown, Unavailable
 from dref_django.logs.events import Position, origin, position_in
 from dref_django.logs.log import Log

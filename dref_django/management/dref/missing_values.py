@@ -9,7 +9,7 @@ from django.core import checks
 
 from dref_django import backends
 from dref_django.backends.identity import comparison, damage, store_id
-from dref_django.core.caught_errors import raise_if_fatal
+from dref_django.core.errors.caught_errors import raise_if_fatal
 from dref_django.monitoring.ref_fields import fields_of
 
 NO_VALUES: Final = (

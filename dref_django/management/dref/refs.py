@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 
-from dref_django.core.caught_errors import raise_if_fatal
 from dref_django.core.commands import ABSENT, check_name
+from dref_django.core.errors.caught_errors import raise_if_fatal
+from dref_django.core.errors.partial_work import cause_of
 from dref_django.core.names import grouped
-from dref_django.core.partial_work import cause_of
 from dref_django.exceptions import (
     CounterOverflow,
     DRefError,

@@ -8,8 +8,8 @@ from django.core.management.base import CommandError, CommandParser
 
 from dref_django.backends import settings as conf
 from dref_django.backends import tenancy
-from dref_django.fields import tenant_changes
-from dref_django.fields.tenant_values import TenantValues
+from dref_django.fields.tenancy import tenant_changes
+from dref_django.fields.tenancy.tenant_values import TenantValues
 from dref_django.refs.catalog import label
 
 from .console import exits

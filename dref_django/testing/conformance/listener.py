@@ -10,7 +10,7 @@ from typing import Final
 from dref_django.backends import Backend
 from dref_django.core import event_loop
 from dref_django.core.commands import Data, Notice, Patch, Wake
-from dref_django.core.splices import apply_splice
+from dref_django.core.store.splices import apply_splice
 
 PATIENCE: Final = 60.0
 """Seconds that a test waits for an expected event."""

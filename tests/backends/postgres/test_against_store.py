@@ -37,7 +37,7 @@ from dref_django.core.commands import (
     Write,
     check_batch,
 )
-from dref_django.core.store import Event, Store
+from dref_django.core.store.store import Event, Store
 from tests.backends.model.bystander import Bystander
 from tests.backends.postgres.conftest import Database, MakeBackend
 from tests.backends.postgres.increments import watching_everything

@@ -14,7 +14,7 @@ from dref_django.backends.postgres import PostgresBackend, background, listener
 from dref_django.backends.postgres.channels import PAYLOAD_LIMIT, Channels, parse
 from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Delete, Expire, Notice, Patch, Read, Release, Splice, Wake, Write
-from dref_django.core.splices import make_splice
+from dref_django.core.store.splices import make_splice
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
 from tests.backends.sleeping import sleep_while_listening
 from tests.support.listening import Listening, Recorder, until

@@ -16,7 +16,7 @@ from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.commands import Acquire, Release, Renew, Reply, Status
 from dref_django.exceptions import Unavailable
 from dref_django.locks.handle import LockHandle
-from dref_django.locks.renewal import LeaseRenewer
+from dref_django.locks.leases.renewal import LeaseRenewer
 from tests.backends.deadlines import time_limit
 from tests.backends.postgres.conftest import Database, MakeBackend
 from tests.backends.postgres.leases import Losses, owner, take

@@ -15,7 +15,7 @@ from django.db import connections, transaction
 from dref_django import Counter, lock
 from dref_django.backends.postgres import poolers
 from dref_django.core.commands import Acquire, Add, Delete, Inspect, Read, Release, Renew, Status, Write
-from dref_django.locks import lease
+from dref_django.locks.leases import lease
 from tests.backends.postgres.leases import Losses, number_of, owner, take
 from tests.support.kinds import installed
 from tests.support.listening import Listening, until

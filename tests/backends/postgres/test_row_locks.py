@@ -22,7 +22,7 @@ from dref_django.core.commands import (
     Window,
     Write,
 )
-from dref_django.core.store import Store
+from dref_django.core.store.store import Store
 from tests.backends.postgres.batches import NOW, TTL, execute
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

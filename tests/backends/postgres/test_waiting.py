@@ -15,8 +15,8 @@ from dref_django import LockLost, backends, lock
 from dref_django.backends.flows import drive
 from dref_django.backends.postgres import PostgresBackend, statements
 from dref_django.core.commands import Acquire, Inspect, Release, Status, Wake
-from dref_django.locks import lease as leasing
-from dref_django.locks.lease import Grant, acquire_lease
+from dref_django.locks.leases import lease as leasing
+from dref_django.locks.leases.lease import Grant, acquire_lease
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock
 from tests.backends.postgres.conftest import Database, MakeBackend

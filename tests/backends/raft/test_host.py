@@ -31,7 +31,7 @@ from dref_django.backends.raft.node.node import Node
 from dref_django.backends.raft.node.state_machine import StateMachine
 from dref_django.backends.raft.requests import Answer
 from dref_django.core.commands import Add, Read, Write
-from dref_django.core.store import VERSION
+from dref_django.core.store.store import VERSION
 from dref_django.exceptions import Unavailable
 from dref_django.testing.conformance import Listener
 from tests.backends.raft.clusters import Cluster, KillableWorker

@@ -17,7 +17,7 @@ from dref_django.backends.redis.exchanges import Operation
 from dref_django.backends.redis.operations import ServerState
 from dref_django.backends.redis.resp import pack
 from dref_django.core.commands import Acquire, Add, Delete, Notice, Patch, Read, Release, Splice, Wake, Write
-from dref_django.core.splices import make_splice
+from dref_django.core.store.splices import make_splice
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
 from tests.backends.redis.conftest import MakeBackend, command

@@ -8,7 +8,8 @@ from django.contrib import admin
 from django.contrib.auth.models import Group, Permission, User
 
 from dref_django import DRef, Flag
-from dref_django.admin import flags, settings
+from dref_django.admin.flags import flags
+from dref_django.admin.refs import settings
 from dref_django.models import Ref
 from dref_django.testing import isolate
 from tests.browser.admin.form_looks import look

@@ -138,7 +138,7 @@ def test_forget_once(sweep, call):
 
 @pytest.mark.parametrize(("method", "member", "allowed"), [("join", "ann", None), ("leave", "bob", LEAVE)])
 def test_presence(sweep, call, method, member, allowed, monkeypatch):
-    monkeypatch.setattr("dref_django.locks.presence_publisher.RETRY", 0.001)
+    monkeypatch.setattr("dref_django.locks.presence.presence_publisher.RETRY", 0.001)
     room = Presence("room", ttl=FOR_EVER)
 
     def prepare():

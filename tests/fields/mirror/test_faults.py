@@ -18,7 +18,7 @@ import pytest
 from django.db import connections
 
 from dref_django.fields.mirror.flusher import LOCK
-from dref_django.fields.row_refs import RowCounter
+from dref_django.fields.rows.row_refs import RowCounter
 from dref_django.locks.inspection import locks
 from tests.fields.shop.models import Article
 from tests.support.children import Child

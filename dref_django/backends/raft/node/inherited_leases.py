@@ -20,7 +20,7 @@ from typing import Final
 from dref_django.backends.raft.encoding import encode_commands
 from dref_django.backends.raft.requests import BatchRequest
 from dref_django.core.commands import Renew
-from dref_django.core.leases import Lease
+from dref_django.core.store.leases import Lease
 
 from .state_machine import Kind, StateMachine, batch_entry, plain_entry
 

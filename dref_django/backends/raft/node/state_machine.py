@@ -33,9 +33,9 @@ import msgpack
 from dref_django.backends.raft.encoding import UnknownKind, decode_commands, encode_replies
 from dref_django.backends.raft.requests import Answer, BatchRequest
 from dref_django.core.commands import RETENTION, Add, Append, Command, Reply, Scan, ScanLeases, Write, check_batch
-from dref_django.core.leases import Lease, Waiter
 from dref_django.core.names import grouped
-from dref_django.core.store import READS, VERSION, Entry, Event, Image, Mark, Store, needed_version
+from dref_django.core.store.leases import Lease, Waiter
+from dref_django.core.store.store import READS, VERSION, Entry, Event, Image, Mark, Store, needed_version
 from dref_django.exceptions import DRefError
 
 from .sessions import Sessions

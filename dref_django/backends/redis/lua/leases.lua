@@ -1,4 +1,4 @@
--- Applies lease commands independently and in order, as `Lease` in core/leases.py defines them.
+-- Applies lease commands independently and in order, as `Lease` in core/store/leases.py defines them.
 --
 -- KEYS: the lease of each command, in order. ARGV: `now` or "" for the server's clock; for each command its letter, the
 -- name, and its fields in the order in which the rules below take them; at the end the sorted index of leases ("" on a

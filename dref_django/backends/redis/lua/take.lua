@@ -1,4 +1,4 @@
--- Applies one Take, by the rule in core/sliding_window.py. Its entry is a hash as in entries.lua.
+-- Applies one Take, by the rule in core/store/sliding_window.py. Its entry is a hash as in entries.lua.
 --
 -- KEYS: the entry. ARGV: `now` or "" for the server's clock; a letter and the name; the cost; period (milliseconds) and
 -- limit of each window; two more that only the other scripts use.

@@ -11,7 +11,7 @@ from typing import NamedTuple, cast
 from dref_django.backends.retry import ReplyLost
 from dref_django.core.commands import Acquire, Add, Command, Read, Release, Renew, Reply, Status, Write
 from dref_django.exceptions import DRefError
-from dref_django.locks.lease import MARGIN
+from dref_django.locks.leases.lease import MARGIN
 
 from .next_release import NEXT, RULED, Increment
 from .stage import Process

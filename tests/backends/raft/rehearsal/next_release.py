@@ -10,8 +10,8 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from dref_django.backends.raft import encoding
-from dref_django.core import store
 from dref_django.core.commands import SINCE, Add, Reply
+from dref_django.core.store import store
 
 NEXT: Final = store.VERSION + 1
 RULED: Final = "ruled"

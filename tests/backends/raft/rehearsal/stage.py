@@ -28,7 +28,7 @@ from dref_django.backends.raft.node.state_machine import StateMachine, UpgradeNe
 from dref_django.backends.raft.options import read_options
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question
 from dref_django.core.commands import Command, Reply
-from dref_django.core.store import VERSION
+from dref_django.core.store.store import VERSION
 
 from .next_release import NEXT
 from .storage import MemoryStorage, VirtualDisk

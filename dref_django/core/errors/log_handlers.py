@@ -1,0 +1,39 @@
+"""Makes a log handler or filter that raises lose our record, and nothing else.
+
+Handlers fail when we have the most to log: one that queues mails in the database does so during its outage. The
+exception would end a background thread, or skip what follows the log call, such as telling a lock's holder of its loss.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from contextlib import suppress
+
+from django.db import connections
+
+from dref_django.core.process.command_line import has_runner_started
+
+
+def survive_failing_handlers(logger: logging.Logger) -> None:
+    """Wraps `handle()` of this one logger. Unlike an adapter, that leaves each record its file and line."""
+
+    def handle(record: logging.LogRecord) -> None:
+        try:
+            type(logger).handle(logger, record)
+        except Exception:
+            if _must_be_raised():
+                raise
+            with suppress(Exception):  # stderr may be closed
+                logging.NullHandler().handleError(record)  # prints the error, as the standard handlers do
+
+    logger.handle = handle  # type: ignore[method-assign]
+
+
+def _must_be_raised() -> bool:
+    """Whether the caller must see a handler's error: on a test's own thread, and inside a database transaction."""
+    if has_runner_started() and not threading.current_thread().daemon:  # a test's handler may raise on purpose
+        return True
+    # The handler may have broken the caller's transaction, which would then roll back without an error. That takes no
+    # database error: any exception in `save()` does it.
+    return any(each.connection is not None and not each.autocommit for each in connections.all(initialized_only=True))

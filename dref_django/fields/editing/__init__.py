@@ -1,0 +1,1 @@
+"""Edits ref fields in forms. Begin with `forms.py`."""

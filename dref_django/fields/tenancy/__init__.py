@@ -1,0 +1,1 @@
+"""Ref fields under django-tenants. Begin with `tenants.py`."""

@@ -1,0 +1,1 @@
+"""Locks as decorators, and their names from a function's arguments. Begin with `decorator.py`."""

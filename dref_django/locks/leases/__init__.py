@@ -1,0 +1,1 @@
+"""Acquires, renews and releases the leases behind every lock. Begin with `lease.py`, then `renewal.py`."""

@@ -1,0 +1,1 @@
+"""Lists who is connected or at work, over all processes. Begin with `presence.py`."""

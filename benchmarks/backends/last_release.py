@@ -1,6 +1,13 @@
 """Do an increment, a free lock, a flag, a tracked save and the page of a new row cost more than in the last release?
 
 valgrind counts the instructions and strace the system calls, of all our threads. Needs Linux and both programs.
+
+They count each call alone, and the table has the tenth percentile, because timers add their work to many calls. `futex`
+is not counted, because it depends on how the threads take turns. The ratios vary by 0.01, or by 0.02 for the shortest
+calls. Unless the machine is quiet, Raft's timer adds 10% or more to most calls.
+
+A page is one request through Django's default middleware, without a web server. It loads a row that is new to the
+process from PostgreSQL.
 """
 
 from __future__ import annotations

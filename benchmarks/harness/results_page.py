@@ -1,4 +1,4 @@
-"""Writes the tables of a benchmark into its section of docs/internals/benchmarks.md.
+"""Writes the tables of a benchmark into its section of a page of results.
 
 A section has a heading, the tables, and a line "Measured by `python -m benchmarks NAME` on ...". A run replaces the
 tables and that line. The headings, their order, the text after that line and the result that opens each chapter are
@@ -19,6 +19,8 @@ from typing import Final
 
 from dref_django import __version__
 
+ROOT: Final = Path(__file__).resolve().parents[2]
+PAGES: Final = (ROOT / "docs/internals/benchmarks.md", ROOT / "benchmarks/README.md")
 PACKAGES: Final = ("Django", "redis", "psycopg")
 PEERS: Final = (
     "django-redis",

@@ -20,17 +20,17 @@ def copy(tmp_path):
     return shutil.copyfile(ROOT / "docs/internals/benchmarks.md", tmp_path / "benchmarks.md")
 
 
-def test_every_section_has_one_benchmark(copy):
-    names = results_page.benchmarks_in(copy)
-    assert len(set(names)) == copy.read_text().count("\n### ")
+def test_every_section_has_one_benchmark():
+    names = [name for page in results_page.PAGES for name in results_page.benchmarks_in(page)]
+    assert len(set(names)) == sum(page.read_text().count("\n### ") for page in results_page.PAGES)
     assert set(names) <= set(BENCHMARKS)
 
 
 def test_run_keeps_the_result_that_opens_a_chapter(copy):
-    before, heading, _ = copy.read_text().partition("### Beside PySyncObj\n")
-    assert before.partition("\n## Raft\n")[2].strip()
+    before, heading, _ = copy.read_text().partition("### Whole requests\n")
+    assert before.partition("\n## Your site as a whole\n")[2].strip()
 
-    results_page.write(copy, "raft", "How fast is a write?", TABLE)
+    results_page.write(copy, "whole_requests", "How fast is a page?", TABLE)
 
     assert copy.read_text().startswith(f"{before}{heading}\n{TABLE}")
 
@@ -74,8 +74,8 @@ def test_only_sequential_round_trips_count(requests, replies, trips):
     assert sequential(messages, began=0, ended=100) == trips
 
 
-def test_benchmark_without_a_section_is_refused_before_it_runs(copy):
-    command = [sys.executable, "-m", "benchmarks", "--write", copy, "pause"]
+def test_benchmark_without_a_section_is_refused_before_it_runs():
+    command = [sys.executable, "-m", "benchmarks", "--write", "pause"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (2, "")
-    assert "has no section for pause" in done.stderr
+    assert "no page has a section for pause" in done.stderr

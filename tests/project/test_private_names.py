@@ -1,4 +1,4 @@
-"""The architecture page lists the private names of other packages that we use, and each of them exists."""
+"""`private_names.md` lists the private names of other packages that we use, and each of them exists."""
 
 import ast
 import inspect
@@ -29,9 +29,8 @@ ONLY_ON_PYTHON_3_11 = {"_release_waiter"}
 
 def listed():
     """The page's table, as pairs of a class or module and a name in it."""
-    page = (ROOT / "docs/internals/architecture.md").read_text()
-    section = page.split("## Private names")[1].split("\n## ")[0]
-    _, *rows = [line.split("|") for line in section.splitlines() if line.startswith("| ")]
+    page = (ROOT / "tests/project/private_names.md").read_text()
+    _, *rows = [line.split("|") for line in page.splitlines() if line.startswith("| ")]
     return {(row[1].strip(" `"), name) for row in rows for name in re.findall(r"`(.+?)`", row[2])}
 
 
@@ -110,7 +109,7 @@ def test_every_listed_name_exists():
 
 def test_every_private_name_in_the_package_is_listed():
     unlisted = foreign_names(sources()) - {name for _, name in listed()}
-    assert not unlisted, "add them to docs/internals/architecture.md, or to OURS"
+    assert not unlisted, "add them to tests/project/private_names.md, or to OURS"
 
 
 def test_every_listed_name_is_still_used():

@@ -35,7 +35,7 @@ METHODS: Final = {
     "django.db.models.sql.where.WhereNode": ["contains_over_clause"],
     "django.template.base.Variable": ["_resolve_lookup"],
 }
-"""The undocumented methods that we need, by class. docs/internals/architecture.md says what each is used for."""
+"""The undocumented methods that we need, by class. tests/project/private_names.md says what each is used for."""
 
 
 def verify() -> None:

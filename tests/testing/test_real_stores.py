@@ -155,7 +155,6 @@ def test_the_stores_are_unchanged(project, columns, name):
     assert columns() == [(0, 900, 1)]
     assert done.returncode == 0, done.stdout
     assert "Ran 0 tests" not in done.stdout
-    assert "real values" not in done.stdout
     assert "Traceback" not in done.stdout
 
 

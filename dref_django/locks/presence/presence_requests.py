@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 
+from dref_django.core.hooks import call_chain
 from dref_django.core.hooks.current_request import served
 
 from .presence_publisher import PresencePublisher
@@ -45,7 +46,8 @@ def add(publisher: PresencePublisher, name: str, member: str) -> RequestJoin | N
     request = served()
     if request is None or request.refresh == "socket":
         return None
-    join = RequestJoin((publisher, name, member), _current_task())
+    _, task = call_chain.here()
+    join = RequestJoin((publisher, name, member), task)
     if request.unfinished:
         request.at_end = request.at_end or []
         request.at_end.append(join)
@@ -74,13 +76,6 @@ def discard(join: RequestJoin | None) -> None:
 
 def _at_end() -> list[object]:
     return getattr(served(), "at_end", None) or []
-
-
-def _current_task() -> asyncio.Task[object] | None:
-    try:
-        return asyncio.current_task()
-    except RuntimeError:  # no event loop runs in this thread
-        return None
 
 
 @cache

@@ -65,21 +65,21 @@ def test_counters_move_to_a_database_in_which_no_worker_listens(tmp_path):
         (tmp_path / "news_settings.py").write_text(SETTINGS.format(database=database) + backends)
         (tmp_path / "news/models.py").write_text(MODELS.format(example=example))
 
-    backends, example = (code for _, code in BLOCK.findall(SECTION))
+    example, backends = (code for _, code in BLOCK.findall(SECTION))
     migrate, copy = (shlex.split(line) for line in re.findall(r"(?:manage\.py |`)((?:migrate|dref) [^`\n]+)", SECTION))
     (tmp_path / "news/templates").mkdir(parents=True)
     (tmp_path / "news/__init__.py").touch()
     (tmp_path / "news/templates/article.html").write_text("{{ article.views }}")
 
     with PostgresServer() as server:
-        deploy('DREF_BACKEND = "postgres"', example.replace('using="counts"', ""))
+        deploy('DREF_BACKEND = "postgres"', example)
         manage("makemigrations", "news")
         manage("migrate")
         manage("shell", "-c", "Article.objects.create(views=5)")
 
         with psycopg.connect(server.url, autocommit=True) as connection:
             connection.execute("CREATE DATABASE shop_counts")
-        deploy(backends, example)
+        deploy(backends, example.replace("DRefCounterField()", 'DRefCounterField(using="counts")'))
         manage(*migrate)
         manage(*copy, "--once")
         assert manage("shell", "-v", "0", "-c", VISIT).split() == ["6", "7", "7", "postgres"]

@@ -14,8 +14,8 @@ if now_text == '' then
 end
 local now = now_text + 0
 
--- The fast paths (acquire and release of a lease without waiters) come before all definitions, which alone
--- would take half of their time. They have the same effect as the rules A and L below.
+-- The fast paths (acquire and release of a lease without waiters, and a single try at a held one) come before all
+-- definitions, which alone would take half of their time. They have the same effect as the rules A and L below.
 local letter = #KEYS == 1 and ARGV[2]
 local is_new = false
 
@@ -30,7 +30,11 @@ if letter == 'A' or letter == 'L' then
   local key, owner = KEYS[1], ARGV[4]
   local fields = redis.call('HMGET', key, 't', 'd', 'q', 'o')
   local token, deadline = fields[1], tonumber(fields[2])
-  if fields[3] ~= '' or owner == '' then
+  if letter == 'A' and token and deadline > now then
+    if fields[4] ~= owner and ARGV[6] == '0' then
+      return string.format('5 %s %.0f 0 t', token, deadline - now) -- HELD
+    end
+  elseif fields[3] ~= '' or owner == '' then
     -- A new lease is granted below, because it needs the index. If somebody waits, the rules decide.
     is_new = letter == 'A' and not token and now > 0
   elseif letter == 'L' then
@@ -38,10 +42,6 @@ if letter == 'A' or letter == 'L' then
       -- The key keeps its expiry, which is later than necessary but only serves garbage collection.
       redis.call('HSET', key, 'o', '', 'm', '', 'd', '0')
       return '0 ' .. token .. ' - 1 t'
-    end
-  elseif deadline > now then
-    if fields[4] ~= owner and ARGV[6] == '0' then
-      return string.format('5 %s %.0f 0 t', token, deadline - now) -- HELD
     end
   elseif math.max(deadline, token) + 3600000000 > now then -- else it is as if it had never been held
     token = token + 1 > now and string.format('%.0f', token + 1) or now_text
@@ -83,10 +83,13 @@ local function load(key, name)
   return lease
 end
 
+-- The loops over a queue call no function, not even ipairs or math.max: that would take half of a busy lock's time.
 local function last_use(lease)
-  local last = math.max(lease.deadline, lease.token)
-  for _, waiter in ipairs(lease.queue) do
-    last = math.max(last, waiter[2])
+  local last, queue = math.max(lease.deadline, lease.token), lease.queue
+  for place = 1, #queue do
+    if queue[place][2] > last then
+      last = queue[place][2]
+    end
   end
   return last
 end
@@ -101,18 +104,20 @@ local function save(lease)
   end
 end
 
-local function without(queue, gone)
-  local kept = {}
-  for _, waiter in ipairs(queue) do
-    if not gone(waiter) then
-      kept[#kept + 1] = waiter
+local function drop_expired(queue)
+  for place = #queue, 1, -1 do
+    if queue[place][2] <= now then
+      table.remove(queue, place)
     end
   end
-  return kept
 end
 
-local function passed_over(waiter)
-  return waiter[2] <= now
+local function place_of(queue, owner)
+  for place = 1, #queue do
+    if queue[place][1] == owner then
+      return place
+    end
+  end
 end
 
 local function wake(name, owner)
@@ -129,16 +134,9 @@ local function wake_next(lease)
 end
 
 local function enqueue(lease, owner, wait)
-  if wait <= 0 then
-    return
+  if wait > 0 then
+    lease.queue[place_of(lease.queue, owner) or #lease.queue + 1] = { owner, now + wait }
   end
-  for _, waiter in ipairs(lease.queue) do
-    if waiter[1] == owner then
-      waiter[2] = now + wait
-      return
-    end
-  end
-  lease.queue[#lease.queue + 1] = { owner, now + wait }
 end
 
 local function granted(lease)
@@ -183,9 +181,10 @@ function rules.L(lease)
   if not lease then
     return header(APPLIED, 0, nil, false, 't')
   end
-  local before = #lease.queue
-  lease.queue = without(lease.queue, function(waiter) return waiter[1] == owner end)
-  local queued = #lease.queue < before
+  local queued = place_of(lease.queue, owner)
+  if queued then
+    table.remove(lease.queue, queued)
+  end
   local held = lease.deadline > now and owner ~= '' and lease.owner == owner and (token == 0 or token == lease.token)
   if held then
     lease.owner, lease.meta = '', ''
@@ -215,7 +214,8 @@ end
 
 local function inspect(lease)
   local held, waiters = lease.deadline > now, {}
-  for _, waiter in ipairs(without(lease.queue, passed_over)) do
+  drop_expired(lease.queue)
+  for _, waiter in ipairs(lease.queue) do
     waiters[#waiters + 1] = waiter[1]
   end
   if index ~= '' and not lease.stored then
@@ -243,7 +243,7 @@ local function run(letter, key, name)
     lease = fresh(key, name)
     lease.stored = stored
   end
-  lease.queue = without(lease.queue, passed_over)
+  drop_expired(lease.queue)
   local head = rules[letter](lease)
   save(lease)
   return head

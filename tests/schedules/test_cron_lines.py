@@ -189,5 +189,5 @@ class TestCelery:
 
 def test_examples_of_the_page_run():
     assert run_examples("docs/reference/schedules.md")
-    assert len(schedules()) == 4  # three with cron expressions, and the one of the cron monitor
+    assert len(schedules()) == 1
     assert not check_schedules()

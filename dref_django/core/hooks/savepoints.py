@@ -2,6 +2,9 @@
 
 Django drops a hook only for the savepoints of `atomic()`, and keeps no list of those of `transaction.savepoint()`. But
 it numbers all savepoints of a connection, so a hook remembers the highest number that precedes it.
+
+After `transaction.clean_savepoints()` in an open transaction, Django reuses the numbers. A later rollback to a
+savepoint can then cancel the wrong hooks.
 """
 
 from __future__ import annotations

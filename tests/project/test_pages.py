@@ -16,7 +16,7 @@ from tests.support.citations import Citation, anchors, citations
 from tests.support.examples import ROOT
 
 SOURCES = {".py", ".js", ".ts", ".html", ".css", ".sql", ".lua", ".po"}
-TESTS = re.compile(r"\btests/[\w/]+(?:\.py)?")
+TESTS = re.compile(r"\btests/[\w/]+(?:\.py|\.md)?")
 TEST_PROGRAM = re.compile(r"python -m (tests[.\w]+)")
 COMMAND = re.compile(r"^\$ (?:python )?manage\.py dref (.+)$", re.MULTILINE)
 

@@ -6,6 +6,7 @@ from django.template import Context, Template
 
 from dref_django import Counter, InvalidValue, backends, join_transaction, lock
 from dref_django.fields import UnsavedRow
+from dref_django.rollouts.testing import override_flag
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 
@@ -61,6 +62,15 @@ def test_value_that_is_assigned_but_not_saved_cannot_be_changed():
     row.views = 5
     with pytest.raises(UnsavedRow):
         row.views.increment()
+
+
+def test_loaded_follows_override_flag_but_a_save_does_not_store_it():
+    row = Article.objects.create()
+    with override_flag(row.featured, True):
+        assert Article.objects.get().featured.loaded is True
+        row.full_clean(exclude=["title", "author"])
+        row.save()
+    assert row.featured.loaded is False
 
 
 def test_stored_row_refuses_the_ref_of_another_row():

@@ -176,6 +176,20 @@ class OneEntry(Commands):
         return [self._chance.choice((Write(name, 1, None, self._ttl(), op), Add(name, 1, 0, op), Delete(name, op=op)))]
 
 
+class InBulk(Commands):
+    """Batches of only Writes or only Deletes, which meet absent, deleted, expired and forgotten entries."""
+
+    def batch(self) -> list[Command]:
+        choose = self._chance.choice
+        names = self._chance.sample(NAMES, choose((2, 3)))
+        finds = [Find(name, self._chance.randbytes(8)) for name in names]
+        self.finds += finds
+        writes: list[Command] = [Write(each.name, choose((0, INT_MIN, b"", b"abc")), op=each.op) for each in finds]
+        deletes: list[Command] = [Delete(each.name, op=each.op) for each in finds]
+        expiry: list[Command] = [Expire(names[0], choose((1, 10**6)))]
+        return choose((writes, deletes, expiry, [*self.finds[-60:], *map(Read, NAMES)], [self._entry()]))
+
+
 def legal(batch: Sequence[Command]) -> bool:
     try:
         check_batch(batch)
@@ -205,7 +219,8 @@ def listen_in(backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list
 
 
 @pytest.mark.parametrize(
-    ("kind", "seed"), [*((Commands, seed) for seed in range(12)), (Queues, 3), (Queues, 7), (OneEntry, 1)]
+    ("kind", "seed"),
+    [*((Commands, seed) for seed in range(12)), (Queues, 3), (Queues, 7), (OneEntry, 1), (InBulk, 0), (InBulk, 1)],
 )
 def test_random_commands_answer_and_tell_as_the_store_does(
     kind: type[Commands], seed: int, make_backend: MakeBackend, bystander: Bystander, monkeypatch: pytest.MonkeyPatch

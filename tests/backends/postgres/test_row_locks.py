@@ -29,6 +29,8 @@ from tests.support.processes import wait_until
 
 PAGES = [[Write("a", bytes(8)), Write("b", bytes(8))]]
 FREE_LEASE = [[Acquire("a", "earlier/1", TTL)], [Release("a", "earlier/1")]]
+WRITES = [Write(name, 1, op=b"writing.") for name in "ba"]
+DELETES = [Delete(name, op=b"deleting") for name in "ab"]
 TAKE = [Take("a", 1, (Window(TTL, 2),))]
 
 
@@ -46,6 +48,10 @@ RACES = {  # the batches before, the first one, and the second one
     "returned item": ([[Write("a", 0)]], [Add("a", 1)], [AddWithin("a", -1, floor=0)]),
     "deleted stock": ([[Write("a", 1)]], [Delete("a")], [AddWithin("a", -1, floor=0)]),
     "removed expiry": ([[Write("a", 1, ttl=TTL)]], [Write("a", 1)], [AddWithin("a", 1, expiring=True)]),
+    "new values in bulk": ([], WRITES, WRITES),
+    "deletion of new values in bulk": ([[Write("a", 1)]], WRITES, DELETES),
+    "two deletions in bulk": (PAGES, DELETES, DELETES),
+    "values in bulk after their deletion": ([[Write("a", 1)]], DELETES, WRITES),
     "append": (PAGES, [Append("a", b"1", 99)], [Append("a", b"2", 99)]),
     "take": ([TAKE], TAKE, TAKE),
     "first take": ([], TAKE, TAKE),

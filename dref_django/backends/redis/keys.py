@@ -16,7 +16,6 @@ from redis.crc import key_slot
 
 from dref_django.core.names import GROUP_SEPARATOR
 
-ESCAPES = str.maketrans({"%": "%25", "{": "%7B", "}": "%7D"})
 KEYS_REMEMBERED = 1000
 """The size of the key caches. A key takes only microseconds to make, and where each request has new names, larger
 caches only fragment the heap."""
@@ -24,7 +23,7 @@ LAST_SEGMENT = re.compile(rb"[^.:\x1f]*\Z")
 
 
 def escape(name: str) -> str:
-    return name.translate(ESCAPES)
+    return name.replace("%", "%25").replace("{", "%7B").replace("}", "%7D")  # translate() takes five times as long
 
 
 def escape_glob(text: str) -> str:

@@ -31,12 +31,16 @@ end
 
 -- Must match the escaping in keys.py.
 local function escaped(name)
+  if string.find(name, '^[^%%{}]*$') then
+    return name -- much faster than a gsub that finds nothing
+  end
   return (string.gsub(name, '[%%{}]', { ['%'] = '%25', ['{'] = '%7B', ['}'] = '%7D' }))
 end
 
 local function key_of(opening, name, mark)
-  local group, rest = string.match(name, '^([^\31]*)\31(.*)$')
-  if group then
+  local separator = string.find(name, '\31', 1, true) -- a pattern would try every length
+  if separator then
+    local group, rest = string.sub(name, 1, separator - 1), string.sub(name, separator + 1)
     return opening .. escaped(group) .. '}' .. mark .. ':' .. escaped(rest)
   end
   return opening .. escaped(name) .. '}' .. mark
@@ -45,9 +49,9 @@ end
 -- Adds a name to the sorted index, and removes up to two random names whose keys are gone, so that expired names do not
 -- accumulate. A key on another node of a cluster cannot be looked up, and its name stays.
 local function remember(name, mark)
-  redis.call('ZADD', index, 0, name)
+  redis.call('ZADD', index, '0', name)
   local opening = string.match(index, '^[^}]*')
-  for _, other in ipairs(redis.call('ZRANDMEMBER', index, 2)) do
+  for _, other in ipairs(redis.call('ZRANDMEMBER', index, '2')) do
     if redis.pcall('EXISTS', key_of(opening, other, mark)) == 0 then
       redis.call('ZREM', index, other)
     end

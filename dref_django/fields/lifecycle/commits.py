@@ -42,6 +42,8 @@ class _Batch:
         """The last write for each ref."""
         self.replaced: list[PendingWrite] = []
         """Writes that are not run, because a later one is for the same ref."""
+        self.ended: list[PendingWrite] = []
+        """The deletions for deleted rows, including replaced ones."""
         self.is_late = False
         """Whether other commit hooks run before this one."""
         self.keeps_all = True
@@ -58,6 +60,8 @@ class _Batch:
         self.replace(key)
         self.writes[key] = write
         self._names.add(write.command.name)
+        if write.deleted is not None:
+            self.ended.append(write)
 
     def replace(self, key: Key) -> None:
         """Cancels the pending write that this commit hook holds for the ref `key`, if any: a later one replaces it."""
@@ -82,8 +86,9 @@ class _Batch:
         writes = list(self.writes.values())
         if self.is_late:
             writes = deleted_values.without_new_rows(writes, self._connection.alias)
-        deleted_values.delete(writes, keeps_all=self.keeps_all)
+        deleted_values.delete(writes, self.ended, keeps_all=self.keeps_all)
         self.writes.clear()
+        self.ended.clear()
 
 
 def at_commit(using: str, *writes: PendingWrite) -> None:

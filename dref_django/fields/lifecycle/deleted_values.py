@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 from django.db import DatabaseError, models
 
 from dref_django import backends
-from dref_django.core.commands import Reply
+from dref_django.backends.idempotency import new_idempotency_key
+from dref_django.core.commands import Delete, Reply
 from dref_django.core.errors.caught_errors import raise_if_fatal
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.fields import row_state
@@ -18,26 +19,34 @@ from dref_django.fields.databases import ownership
 from dref_django.fields.mirror import markers
 from dref_django.fields.row_state import Edited, Staged
 from dref_django.fields.rows import row_origin
+from dref_django.refs.history import journal
 
 from . import early_writes
 from .orphans import existing
-from .writes import Deleted, PendingWrite, apply, batches_applied, read
+from .writes import Deleted, PendingWrite, apply, batches_applied, each_read, read
 
 logger = logging.getLogger("dref_django")
 
+FEW: Final = 20
+"""The most histories that are deleted without a read that finds those that exist."""
 
-def delete(writes: list[PendingWrite], *, keeps_all: bool) -> None:
+
+def delete(writes: list[PendingWrite], ended: list[PendingWrite], *, keeps_all: bool) -> None:
     """Deletes the refs of deleted rows, unless another database owns them. A backend error is only logged, because the
     caller can do nothing about it, unless it has broken a joined transaction.
 
+    `ended` has the deletions of all deleted rows, also where a new row has taken the key. Their histories are deleted.
     `keeps_all` is whether the project's code may still use instances other than the one that it has deleted.
     """
-    done = []
+    had_value = []
     try:
-        writes = _owned(writes)
+        writes = _owned([*history_deletions(ended), *writes])
         keep_on_instances(writes, keeps_all=keeps_all)
         for batch in batches_applied(writes):
-            done += batch
+            had_value += [write for write, reply in batch if _is_mirrored(write) and reply.existed]
+            # A new row may get the same key, so this process forgets what it has done with the deleted row's refs.
+            backend = backends.get_backend(batch[0][0].using)
+            early_writes.forget(backend, [write.command.name for write, _ in batch if write.row is None])
     except DRefError as error:
         raise_if_fatal(error)
         logger.warning(
@@ -46,14 +55,8 @@ def delete(writes: list[PendingWrite], *, keeps_all: bool) -> None:
             error,
         )
 
-    # A new row may get the same key, so this process forgets what it has done with the deleted row's refs.
-    for write, _ in done:
-        if write.row is None:
-            early_writes.forget(backends.get_backend(write.using), write.command.name)
-
     # For a mirrored field, store a marker that the row was deleted. If the row returns from a dump, its column is then
     # not reset. The markers go in a second batch: a full Redis still deletes, but refuses a batch that stores anything.
-    had_value = [write for write, reply in done if _is_mirrored(write) and reply.existed]
     try:
         apply(PendingWrite(write.using, markers.row_deleted(write.command.name)) for write in had_value)
     except DRefError as error:
@@ -65,9 +68,23 @@ def delete(writes: list[PendingWrite], *, keeps_all: bool) -> None:
         )
 
 
+def history_deletions(deletions: list[PendingWrite]) -> list[PendingWrite]:
+    """Returns the deletions of what the admin or the shell has recorded about these refs, which ends with their row.
+
+    Send them first: after a failure, `dref prune` finds a history only by its value.
+    """
+    guards = {(write.using, journal(write.command.name)): write.guard for write in deletions}
+    if len(guards) > FEW:  # hardly any exist, and a read is cheaper than a deletion
+        guards = {key: guards[key] for key, reply in each_read(guards) if reply.existed}
+    return [
+        PendingWrite(using, Delete(name, op=new_idempotency_key()), guard=guard)
+        for (using, name), guard in guards.items()
+    ]
+
+
 def _owned(writes: list[PendingWrite]) -> list[PendingWrite]:
     # Drop the deletions for a database that is not the owner, such as a staging copy.
-    guards = {write.guard.key: write.guard for write in writes if write.guard is not None}
+    guards = {guard.key: guard for guard in {write.guard for write in writes} if guard is not None}
     for key, guard in guards.items():
         owner = guard.foreign_owner()
         if owner is not None:
@@ -129,8 +146,7 @@ def give_to_instances(deleted: Deleted, stored: Reply | None) -> None:
     for row in _instances(deleted):
         held = row_state.loaded_for(row, field.name, (deleted.pk, row._state.db))
         is_known = stored is not None or held is not None
-        state = row_state.state_of(row, field.name)
-        if is_known and (not isinstance(state, Staged | Edited) or isinstance(state, row_state.Saved)):
+        if is_known and not _has_unsaved_value(row, field.name):
             try:
                 value = row_state.carried(field, stored, held)
             except InvalidValue:
@@ -139,6 +155,11 @@ def give_to_instances(deleted: Deleted, stored: Reply | None) -> None:
                 if value.base is not None or field.has_missing:
                     row_state.put(row, field.name, value)
         row_origin.mark_deleted(row, field.name, is_known=is_known)
+
+
+def _has_unsaved_value(row: models.Model, field: str) -> bool:
+    state = row_state.state_of(row, field)
+    return isinstance(state, Staged | Edited) and not isinstance(state, row_state.Saved)
 
 
 def _instances(deleted: Deleted) -> list[models.Model]:

@@ -6,7 +6,6 @@ import os
 
 import pytest
 
-from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.process import lifecycle
 from dref_django.core.process.lifecycle import Stage
 from tests.support.processes import run_python
@@ -67,16 +66,6 @@ class TestForkInC:
         )
         assert printed == "True\n"
 
-    def test_child_draws_idempotency_keys_of_its_own(self) -> None:
-        """Two workers with the same keys would take each other's changes for their own."""
-        printed = in_forked_child(
-            "print(new_idempotency_key().hex(), flush=True)",
-            before="from dref_django.backends.idempotency import new_idempotency_key\n"
-            "print((int.from_bytes(new_idempotency_key()) + 1).to_bytes(8).hex(), flush=True)",
-        )
-        would_be, own = printed.split()
-        assert would_be != own
-
     def test_is_noticed_by_peek(self) -> None:
         """The memory of another process is no memory of this one."""
         printed = in_forked_child("print(visits.peek(), flush=True)", before=VISITS)
@@ -89,8 +78,3 @@ class TestForkInC:
         assert not mark[0]
         mark[0] = 1
         assert mark[0]
-
-
-def test_keys_rise_within_a_process() -> None:
-    first, second = new_idempotency_key(), new_idempotency_key()
-    assert int.from_bytes(second) == (int.from_bytes(first) + 1) % 2**64

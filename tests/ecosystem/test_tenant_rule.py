@@ -22,8 +22,9 @@ db.atomic().__enter__()  # never committed
 acme, globex = Client.objects.order_by("pk")
 
 def refused(*uses):
+    advice = "put the schema into.*has no value, and its jobs run again.*add .* to DREF_SHARED_NAMES"
     for number, use in enumerate(uses):
-        with pytest.raises(ImproperlyConfigured, match="put the schema into.*add .* to DREF_SHARED_NAMES"):
+        with pytest.raises(ImproperlyConfigured, match=advice):
             use()
             print("not refused:", number, file=sys.stderr)
 

@@ -9,13 +9,15 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 
+def own_connections() -> list[BaseDatabaseWrapper]:
+    """Returns `connections.all(initialized_only=True)` in half of its time. Each `with lock` block needs it twice."""
+    made = connections._connections  # type: ignore[attr-defined]
+    return [each for alias in connections.settings if (each := getattr(made, alias, None)) is not None]
+
+
 def open_transactions() -> list[BaseDatabaseWrapper]:
     """Returns this thread's connections that are inside `atomic()`, unless a `TestCase` began their transaction."""
-    return [
-        connection
-        for connection in connections.all(initialized_only=True)
-        if connection.in_atomic_block and not belongs_to_test(connection)
-    ]
+    return [each for each in own_connections() if each.in_atomic_block and not belongs_to_test(each)]
 
 
 def never_commits(connection: BaseDatabaseWrapper) -> bool:

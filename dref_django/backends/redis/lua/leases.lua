@@ -162,8 +162,11 @@ function rules.A(lease)
     lease.since, lease.deadline = now, now + ttl
     return granted(lease)
   end
+  local head_expires = lease.queue[1][2]
   enqueue(lease, owner, wait)
   wake_next(lease)
+  -- A busy lock's last holder often tries again while the lock is still reserved for the next one.
+  lease.is_unchanged = wait <= 0 and lease.queue[1][2] == head_expires
   return header(HELD, lease.token, lease.queue[1][2] - now, false, 't')
 end
 
@@ -245,7 +248,9 @@ local function run(letter, key, name)
   end
   drop_expired(lease.queue)
   local head = rules[letter](lease)
-  save(lease)
+  if not lease.is_unchanged then
+    save(lease)
+  end
   return head
 end
 

@@ -9,7 +9,7 @@ from tests.support.processes import wait_until
 
 def renew_often(patch: pytest.MonkeyPatch, ttl: float = FOR_EVER) -> None:
     """Leases of this `ttl` are renewed twenty times a second."""
-    for module in ("handle", "renewal"):
+    for module in ("handle", "leases.renewal"):
         patch.setattr(f"dref_django.locks.{module}.RENEWALS", 20 * ttl)
 
 

@@ -14,8 +14,8 @@ if now_text == '' then
 end
 local now = now_text + 0
 
--- The fast paths (acquire and release of a lease without waiters, and a single try at a held one) come before all
--- definitions, which alone would take half of their time. They have the same effect as the rules A and L below.
+-- The fast paths (acquire and release of a lease without waiters) come before all definitions, which alone
+-- would take half of their time. They have the same effect as the rules A and L below.
 local letter = #KEYS == 1 and ARGV[2]
 local is_new = false
 
@@ -30,11 +30,7 @@ if letter == 'A' or letter == 'L' then
   local key, owner = KEYS[1], ARGV[4]
   local fields = redis.call('HMGET', key, 't', 'd', 'q', 'o')
   local token, deadline = fields[1], tonumber(fields[2])
-  if letter == 'A' and token and deadline > now then
-    if fields[4] ~= owner and ARGV[6] == '0' then
-      return string.format('5 %s %.0f 0 t', token, deadline - now) -- HELD
-    end
-  elseif fields[3] ~= '' or owner == '' then
+  if fields[3] ~= '' or owner == '' then
     -- A new lease is granted below, because it needs the index. If somebody waits, the rules decide.
     is_new = letter == 'A' and not token and now > 0
   elseif letter == 'L' then
@@ -42,6 +38,10 @@ if letter == 'A' or letter == 'L' then
       -- The key keeps its expiry, which is later than necessary but only serves garbage collection.
       redis.call('HSET', key, 'o', '', 'm', '', 'd', '0')
       return '0 ' .. token .. ' - 1 t'
+    end
+  elseif deadline > now then
+    if fields[4] ~= owner and ARGV[6] == '0' then
+      return string.format('5 %s %.0f 0 t', token, deadline - now) -- HELD
     end
   elseif math.max(deadline, token) + 3600000000 > now then -- else it is as if it had never been held
     token = token + 1 > now and string.format('%.0f', token + 1) or now_text
@@ -153,6 +153,7 @@ function rules.A(lease)
       return granted(lease)
     end
     enqueue(lease, owner, wait)
+    lease.is_unchanged = wait <= 0
     return header(HELD, lease.token, lease.deadline - now, false, 't')
   end
   if #lease.queue == 0 or lease.queue[1][1] == owner then
@@ -246,9 +247,10 @@ local function run(letter, key, name)
     lease = fresh(key, name)
     lease.stored = stored
   end
+  local waiters = #lease.queue
   drop_expired(lease.queue)
   local head = rules[letter](lease)
-  if not lease.is_unchanged then
+  if not lease.is_unchanged or #lease.queue < waiters then -- an expired waiter would return if the clock is set back
     save(lease)
   end
   return head

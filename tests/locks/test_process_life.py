@@ -176,7 +176,7 @@ def work():
 idle = lock("idle", ttl=3600).acquire()
 threading.Thread(target=work, daemon=True).start()
 entered.wait()
-from dref_django.locks import renewal
+from dref_django.locks.leases import renewal
 renewal.CLOSE_TIMEOUT = {PATIENCE}
 end_process()
 say("later exit hooks run")
@@ -226,7 +226,7 @@ class TestInterpreterExit:
         ],
     )
     def test_process_that_ends_gives_back_what_it_holds(self, program: str, setting: str, settings: Settings) -> None:
-        patient = f"from dref_django.locks import renewal\nrenewal.CLOSE_TIMEOUT = {PATIENCE}\n"
+        patient = f"from dref_django.locks.leases import renewal\nrenewal.CLOSE_TIMEOUT = {PATIENCE}\n"
         ended = self.run(setting, patient + program)
         assert (ended.returncode, ended.stderr) == (0, "")
         settings.DREF_BACKEND = json.loads(setting)

@@ -40,7 +40,7 @@ def delete(writes: list[PendingWrite], ended: list[PendingWrite], *, keeps_all: 
     """
     had_value = []
     try:
-        writes = _owned([*history_deletions(ended), *writes])
+        writes = _owned([*history_deletions(ended, may_read=True), *writes])
         keep_on_instances(writes, keeps_all=keeps_all)
         for batch in batches_applied(writes):
             had_value += [write for write, reply in batch if _is_mirrored(write) and reply.existed]
@@ -68,13 +68,13 @@ def delete(writes: list[PendingWrite], ended: list[PendingWrite], *, keeps_all: 
         )
 
 
-def history_deletions(deletions: list[PendingWrite]) -> list[PendingWrite]:
+def history_deletions(deletions: list[PendingWrite], *, may_read: bool) -> list[PendingWrite]:
     """Returns the deletions of what the admin or the shell has recorded about these refs, which ends with their row.
 
     Send them first: after a failure, `dref prune` finds a history only by its value.
     """
     guards = {(write.using, journal(write.command.name)): write.guard for write in deletions}
-    if len(guards) > FEW:  # hardly any exist, and a read is cheaper than a deletion
+    if may_read and len(guards) > FEW:  # hardly any exist, and a read is cheaper than a deletion
         guards = {key: guards[key] for key, reply in each_read(guards) if reply.existed}
     return [
         PendingWrite(using, Delete(name, op=new_idempotency_key()), guard=guard)

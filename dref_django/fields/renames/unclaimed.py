@@ -104,9 +104,9 @@ def find(*, sample: bool = False) -> list[Unclaimed]:
     """Returns the values in all backends that a rename seems to have left behind. `sample` limits the names read."""
     found: dict[tuple[object, ...], Unclaimed] = {}
     for using in conf.aliases():
-        if sample and backends.get_backend(using).would_create_store():
-            continue
         search = Search(using)
+        if not search.has_refs or (sample and backends.get_backend(using).would_create_store()):
+            continue
         for _, values in search.names(sample=sample):
             found.setdefault((values.old, values.group), values).count += 1
         for other in conf.aliases():
@@ -147,6 +147,8 @@ class Search:
         self._using = using
         self._attributes = [ref.name for ref in all_refs() if ref.attribute and ref.using == using]
         self._fields = [field for field in all_fields() if field.ref_using == using]
+        self.has_refs = bool(self._attributes or self._fields)
+        """Whether the backend has anything that could have been renamed. If not, it needs no request."""
         shapes: dict[_Shape, list[DRefField[Any]]] = defaultdict(list)
         for field in self._fields:
             for alias, in_use in names.namespaces(field.owner):

@@ -167,6 +167,16 @@ def test_values_in_a_former_back_end_are_noticed(settings, request, monkeypatch)
         assert unclaimed.find() == []
 
 
+def test_search_after_migrate_opens_no_backend_in_a_project_with_nothing_to_rename(monkeypatch):
+    opened = []
+    get_backend = backends.get_backend
+    with monkeypatch.context() as patch:
+        patch.setattr(unclaimed, "all_fields", list)
+        patch.setattr(unclaimed, "all_refs", list)
+        patch.setattr(backends, "get_backend", lambda using: opened.append(using) or get_backend(using))
+        assert (unclaimed.find(sample=True), opened) == ([], [])
+
+
 @pytest.mark.parametrize("given", [["pg"], {"pg": "none"}, {"default": "pg"}])
 def test_wrong_setting_of_aliases_is_reported(settings, given):
     settings.DREF_SAME_DATABASE = given

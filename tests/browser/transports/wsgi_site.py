@@ -100,6 +100,7 @@ def add_views():
             path("admin/", admin.site.urls),
             path("static/<path:path>", serve),
             path("worker.js", service_worker),
+            path("favicon.ico", lambda request: HttpResponse()),
             path("in", sign_in),
             path("change/<int:number>", change),
             path("<slug:body>", page),

@@ -213,7 +213,8 @@ def test_check_warns_of_a_database_that_clear_would_empty(
 
 
 def test_check_warns_of_eviction_and_of_a_missing_append_only_file(make_backend: MakeBackend) -> None:
-    with RedisServer(appendonly=False, extra=["--save", "3600 1"]) as server:
+    with RedisServer(appendonly=False) as server:
+        command(server, "CONFIG", "SET", "save", "3600 1")  # Redis 6.2 ignores a second --save after an empty one
         command(server, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
         messages = by_id(make_backend(URL=server.url).check())
         assert set(messages) == {"dref.W022", "dref.I023"}

@@ -1,5 +1,5 @@
 # The example project: one process that serves pages and hosts one node of the cluster; see compose.yaml and docs/operations/raft.md.
-FROM python:3.13-slim
+FROM python:3.15-slim
 
 WORKDIR /build
 COPY pyproject.toml hatch_build.py README.md LICENSE ./

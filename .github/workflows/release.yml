@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: The tag is the version
         run: grep --fixed-strings --line-regexp "__version__ = \"${GITHUB_REF_NAME#v}\"" dref_django/__init__.py
       - uses: mamba-org/setup-micromamba@v2 # for the servers, and each Python that the wheel is tested on

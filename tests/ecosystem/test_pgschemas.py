@@ -1,7 +1,5 @@
 """Live columns under django-pgschemas, whose current tenant we cannot know."""
 
-from importlib.util import find_spec
-
 import pytest
 
 from tests.support.processes import run_python
@@ -40,7 +38,6 @@ print(*asyncio.run(watchable(Policy(), HeldRights(Policy(), "default", None), Pe
 """
 
 
-@pytest.mark.skipif(find_spec("django_pgschemas") is None, reason="it is installed only beside Django 5.2")
 @pytest.mark.usefixtures("redis_server", "tenants_database")
 def test_only_shared_tables_are_live():
     assert run_python(PROGRAM).split() == ["dref.column:auth.group.1.name"]
@@ -77,6 +74,5 @@ with override_settings(DREF_FIELD_NAMESPACE=None), mock.patch.object(apps, "is_i
 """
 
 
-@pytest.mark.skipif(find_spec("django_pgschemas") is None, reason="it is installed only beside Django 5.2")
 def test_ref_fields_need_a_namespace_function_of_the_project():
     assert run_python(FIELDS).split() == ["dref.E125"]

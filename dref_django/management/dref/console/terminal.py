@@ -75,7 +75,7 @@ class Output(OutputWrapper):
         self.done: Callable[[], str] | None = None
         """Returns the command's progress so far, such as "1,200 moved"."""
 
-    def write(self, msg: str = "", style_func: Any = None, ending: str | None = None) -> None:
+    def write(self, msg: str = "", style_func: Any = None, ending: str | None = None) -> None:  # type: ignore[override]
         text: str = printable(msg) if style_func is None else style_func(printable(msg))
         self.is_busy = True
         self._wrapped.write(self._encodable(text), style_func and str, ending)

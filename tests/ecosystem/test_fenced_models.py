@@ -1,5 +1,6 @@
 """Fenced writes that list their keys, beside packages that change Django's queries. Each runs in its own process."""
 
+import django
 import pytest
 
 from tests.ecosystem.tenant_site import MODELS, tenant_site
@@ -83,6 +84,7 @@ def test_django_tenants_has_the_same_keys_in_another_schema(tmp_path, redis_serv
         site.run(start + TWO_TENANTS)
 
 
+@pytest.mark.skipif(django.VERSION >= (6,), reason="its own save() fails on Django 6; `.ci/run oldest` runs this test")
 def test_django_multitenant_has_matching_rows_of_another_tenant(site):
     site.models(MULTITENANT_SHOP)
     site.run('manage("makemigrations shop"), manage("migrate")')

@@ -39,6 +39,7 @@ def members():
 
 
 async def amembers():
+    await asyncio.sleep(0)  # a task that has just ended may still have to run its done callbacks
     await room.aleave("nobody")
     return list(await room.alist())
 

@@ -45,7 +45,8 @@ def test_page_loads_its_users_once_and_the_next_one_shows_a_new_name(owner, flag
     flag.roll_out(users=[501, 999], exclude_users=[502])
     with CaptureQueriesContext(connection) as queries:
         assert Form(owner.get(PAGE))["Users"] == "999, ann"
-    assert len([query for query in queries if '"auth_user"."id" IN (' in query["sql"]]) == 1
+    quote = connection.ops.quote_name
+    assert len([query for query in queries if f"{quote('auth_user')}.{quote('id')} IN (" in query["sql"]]) == 1
     User.objects.filter(pk=501).update(username="anne")
     assert Form(owner.get(PAGE))["Users"] == "999, anne"
 

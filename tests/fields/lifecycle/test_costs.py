@@ -26,6 +26,8 @@ COSTS = {
 def test_round_trips(articles, backend):
     row = articles.get(pk=articles.create(views=1).pk)
     for name, (operation, *expected) in COSTS.items():
+        if name == "bulk_create" and not connections[articles.db].features.can_return_rows_from_bulk_insert:
+            expected = [0, 1]  # MySQL returns no keys, so there is nothing to send
         with sent(backend) as batches, CaptureQueriesContext(connections[articles.db]) as queries:
             operation(articles, row)
         statements = [each for each in queries if each["sql"] not in ("BEGIN", "COMMIT")]

@@ -57,6 +57,7 @@ class TestFilters:
         with fence(5):
             assert write(orders.filter(pk__in=orders.order_by("name").values("pk")[:2])) == 2
 
+    @pytest.mark.not_mysql("an UPDATE can't read its own table in a subquery", server="mysql")
     def test_exists_is_written(self, orders, write):
         with fence(5):
             assert write(orders.filter(Exists(orders.filter(pk=OuterRef("pk"), name="a")))) == 1

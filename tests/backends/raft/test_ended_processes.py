@@ -20,6 +20,7 @@ from dref_django.backends.raft.node.host_lock import LOCK_FILE, HostLock
 from dref_django.backends.raft.transport import peer_process
 from dref_django.backends.raft.transport.peer_process import PeerProcess
 from tests.backends.raft.clusters import Cluster
+from tests.backends.raft.pidfds import needs_pidfds
 from tests.lock_faults.holders import Holder
 from tests.support.patience import FOR_EVER, PATIENCE
 
@@ -115,7 +116,7 @@ class TestPeer:
                 with closing(connected):
                     yield process, connected
 
-    @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="macOS and the Pythons of conda-forge have no pidfds")
+    @needs_pidfds
     async def test_killed_process_has_ended_and_another_has_not(
         self, visitor: tuple[subprocess.Popen[bytes], socket.socket], monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -127,9 +128,10 @@ class TestPeer:
             process.kill()
             assert await peer.has_ended()
 
-    async def test_python_without_pidfds_knows_nothing(self, visitor, monkeypatch):
+    async def test_machine_without_pidfds_knows_nothing(self, visitor, monkeypatch):
         process, connected = visitor
         monkeypatch.delattr(os, "pidfd_open", raising=False)
+        monkeypatch.setattr(peer_process, "_SO_PEERPIDFD", 9999)  # unknown to the kernel, as it was before Linux 6.5
         with closing(PeerProcess.behind(connected)) as peer:
             process.kill()
             assert not await peer.has_ended()

@@ -1,8 +1,8 @@
 """Detects whether the process at the other end of a Unix socket has certainly ended.
 
 A closed connection proves nothing, because the client may be switching hosts. SO_PEERCRED gives the peer's pid, and a
-pidfd signals when this process ends, even if the pid is reused. Its end is not detected outside Linux, on a Python that
-was built without `os.pidfd_open` (as conda-forge's 3.14 is), or if the process is in another PID namespace.
+pidfd signals when this process ends, even if the pid is reused. Its end is not detected outside Linux, in another PID
+namespace, or before Linux 6.5 on a Python that was built without `os.pidfd_open`, as conda-forge's is.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Final, Self
 DYING: Final = 5.0
 """Seconds to wait for a process to end after its connection has closed: a dying process closes its sockets first."""
 _CREDENTIALS: Final = struct.Struct("3i")  # pid, uid, gid
+_SO_PEERPIDFD: Final = 77  # the module `socket` has no name for it
 
 
 class PeerProcess:
@@ -27,14 +28,18 @@ class PeerProcess:
 
     @classmethod
     def behind(cls, connected: socket.socket | None) -> Self:
-        if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
+        if sys.platform != "linux":
             return cls(None)
         if connected is None or connected.family != socket.AF_UNIX:
             return cls(None)
         try:
             credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
             pid, _, _ = _CREDENTIALS.unpack(credentials)
-            return cls(os.pidfd_open(pid) if pid > 0 else None)
+            if pid <= 0:
+                return cls(None)
+            if hasattr(os, "pidfd_open"):
+                return cls(os.pidfd_open(pid))
+            return cls(connected.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD))
         except OSError:
             return cls(None)
 

@@ -1,6 +1,5 @@
 """Starts and ends the processes, and checks after each step what the manual promises."""
 
-import os
 import random
 from collections import Counter
 from contextlib import ExitStack
@@ -8,6 +7,7 @@ from itertools import count
 
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
+from tests.backends.raft.pidfds import HAS_PIDFDS
 from tests.support.children import ROOT, Child
 from tests.support.patience import PATIENCE
 
@@ -43,7 +43,7 @@ class BusyHost:
         # Beside an earlier release only safety counts: its children may hang, and dead holders may keep their locks.
         is_mixed = len(trees) > 1
         self._steps = [step for step in STEPS if not (is_mixed and step == "fork")]
-        self._frees_at_once = not is_mixed and hasattr(os, "pidfd_open")
+        self._frees_at_once = not is_mixed and HAS_PIDFDS
         for kind in KINDS:
             self._start(kind)
         self._check_living()

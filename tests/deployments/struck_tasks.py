@@ -131,6 +131,7 @@ def prepare():
 def repeat(kind, number):
     dref.Counter("written").increment()
     name = f"{kind}:{number}"
+    connections["default"].ensure_connection()  # on Python 3.14, a limit can leave the mutex of Django's signal locked
     limit = Limit(random.Random(name).uniform(0.002, 0.01))
     try:
         limit.start()

@@ -110,6 +110,7 @@ def test_no_lock_stays_behind_and_none_is_granted_twice(backend: Backend, limits
                     pass
                 decorated(number % 5)
                 granted.append(lock("critical", ttl=1, timeout=0).acquire().token)
+        time.sleep(0)  # Python 3.14 may deliver a thread's exception only after the loop has seen it counted
 
     for number in range(LIMITS):
         try:

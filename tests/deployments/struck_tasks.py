@@ -25,6 +25,7 @@ import dref_django as dref  # noqa: E402
 from dref_django.backends import get_backend  # noqa: E402
 from dref_django.core.commands import Inspect  # noqa: E402
 from tests.support.patience import FOR_EVER  # noqa: E402
+from tests.support.strikes import would_leak_anothers_mutex  # noqa: E402
 from tests.tracking.orders.models import Order  # noqa: E402
 
 app = Celery("struck")  # its broker is in CELERY_BROKER_URL
@@ -98,6 +99,9 @@ class Limit:
         signal.setitimer(signal.ITIMER_REAL, self.seconds)
 
     def strike(self, number, frame):
+        if would_leak_anothers_mutex(frame):
+            self.start()
+            return
         self.has_struck = True
         soft_timeout_sighandler(number, frame)
 
@@ -131,7 +135,6 @@ def prepare():
 def repeat(kind, number):
     dref.Counter("written").increment()
     name = f"{kind}:{number}"
-    connections["default"].ensure_connection()  # on Python 3.14, a limit can leave the mutex of Django's signal locked
     limit = Limit(random.Random(name).uniform(0.002, 0.01))
     try:
         limit.start()

@@ -94,6 +94,17 @@ def test_operators_find_the_scopes_and_their_keys():
     assert codes(view, 7) == [200]
 
 
+@pytest.mark.parametrize(
+    ("kind", "scope"), [(AnonRateThrottle, "anon"), (UserRateThrottle, "user"), (ScopedRateThrottle, "uploads")]
+)
+def test_operators_reset_a_visitor_by_the_address(kind, scope):
+    view = view_with(kind, throttle_scope="uploads")
+    assert codes(view, None, None, None, REMOTE_ADDR="203.0.113.7")[-1] == 429
+    (limit,) = [each for each in catalog.limits("default") if each.name == f"drf.{scope}"]
+    assert limit.reset("203.0.113.7")
+    assert codes(view, None, REMOTE_ADDR="203.0.113.7") == [200]
+
+
 def test_a_scope_is_listed_on_the_backend_of_its_own_throttle(settings, request):
     class Exports(UserRateThrottle):
         scope = "exports"

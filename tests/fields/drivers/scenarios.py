@@ -1,5 +1,6 @@
 """What the site in `program.py` does for each test. `proxy` stands between it and the database."""
 
+import sys
 from contextlib import closing
 
 from django.db import Error, connection, transaction
@@ -15,6 +16,12 @@ class QueryingPolicy(AsRendered):
         return not Product.objects.exists()
 
 
+def unconverted_errors():
+    """What Connector/Python's C extension raises from a COMMIT, also in a site without this package."""
+    extension = sys.modules.get("_mysql_connector")
+    return [extension.MySQLInterfaceError] if extension else []
+
+
 def sell(break_commit):
     """Sells a product in a transaction whose COMMIT raises, and returns its stored state and stock."""
     product = Product.objects.create(stock=1)
@@ -24,7 +31,7 @@ def sell(break_commit):
             product.stock = 0
             product.save()
             break_commit()
-    except Error:
+    except (Error, *unconverted_errors()):
         connection.close()
         stored = Product.objects.get()
         return stored.state, stored.stock.get()

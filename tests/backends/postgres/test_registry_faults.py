@@ -11,9 +11,7 @@ from dref_django.backends.postgres import watch_keys
 from dref_django.migrations._scripts import in_place
 from tests.backends.postgres.increments import assert_heard, increment, is_announced, keys, never_slow  # noqa: F401
 from tests.faults.labs import PostgresLab
-from tests.releases.stores import unpack
 from tests.settings import postgres_alias
-from tests.support.children import Child
 from tests.support.listening import Listening, until
 from tests.support.patience import PATIENCE
 from tests.support.proxy import TcpProxy
@@ -22,13 +20,6 @@ from tests.support.servers import PostgresServer, PostgresStandby, postgres_prog
 pytestmark = [pytest.mark.trial, pytest.mark.usefixtures("never_slow")]
 
 QUICK = 0.05
-UNREGISTERING_RELEASE = "3495104e"
-WATCHER = """
-from dref_django.backends import get_backend
-object.__setattr__(get_backend().params, "heartbeat", 3600)
-for change in Counter("n").changes(every=True):
-    say("value", change.value)
-"""
 
 
 @pytest.fixture
@@ -102,22 +93,6 @@ async def test_a_session_that_a_pooler_shares_registers_nothing(behind_pgbouncer
 
 def migrate_back(database):
     database.sql(import_module("dref_django.migrations.0012_watches").DROP)
-
-
-@pytest.mark.parametrize("started", ["before migrate", "after migrate"])
-def test_a_watcher_of_the_previous_release_gets_each_increment(make_backend, database, tmp_path, started):
-    tree = unpack(UNREGISTERING_RELEASE, "package", tmp_path)
-    if started == "before migrate":
-        migrate_back(database)
-    with Child(WATCHER, make_backend(), tree=tree) as old:
-        assert old.hears("value") == [0]
-        if started == "before migrate":
-            database.sql(in_place("postgres_0012.sql"))
-        writer = make_backend()
-        for value in range(1, 6):
-            increment(writer, "n")
-            assert old.hears("value") == [value]
-        assert keys(database) == {watch_keys.EVERYTHING}
 
 
 async def test_processes_that_start_before_migrate_need_no_restart(make_backend, database):

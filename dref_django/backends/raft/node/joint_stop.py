@@ -78,7 +78,7 @@ class JointStop:
     def _receive(self, node: str, answer: Answer, body: bytes) -> None:
         if answer is Answer.LOST:
             return
-        is_stopping = is_in_use = False  # for an earlier release, which rejects the question
+        is_stopping = is_in_use = False  # if the node cannot answer
         if answer is Answer.DONE:
             is_stopping, is_in_use, *_ = msgpack.unpackb(body)
         self._reports[node] = _Report(is_stopping, is_in_use, self._loop.time())

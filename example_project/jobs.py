@@ -29,7 +29,7 @@ def start(job: Callable[..., None], *arguments: Any) -> None:
     def run() -> None:
         try:
             job(*arguments)
-        except (Stopped, LockTimeout):  # the second: another process is running this job
+        except Stopped, LockTimeout:  # the second: another process is running this job
             pass
         except DRefError as error:
             logger.warning("demo: the job %s has ended early: %s", job.__name__, error)

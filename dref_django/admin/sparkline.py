@@ -67,7 +67,7 @@ def _number(value: Any) -> float | None:
         return None
     try:
         number = float(value)
-    except (OverflowError, ValueError):  # an integer of hundreds of digits; a signalling NaN
+    except OverflowError, ValueError:  # an integer of hundreds of digits; a signalling NaN
         return None
     return number if math.isfinite(number) else None
 

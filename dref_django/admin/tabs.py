@@ -48,7 +48,7 @@ def in_use(using: str) -> frozenset[str]:
             "logs": declared_logs(using) or _is_stored(REGISTER, using),
             "limits": limits(using),
         }
-    except (DRefError, ImproperlyConfigured):  # the health page shows it
+    except DRefError, ImproperlyConfigured:  # the health page shows it
         return frozenset(TITLES)
     return ALWAYS | {page for page, is_used in found.items() if is_used}
 

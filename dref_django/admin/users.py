@@ -62,7 +62,7 @@ def key_of_username(name: str) -> str | None:
     users: Any = get_user_model()._default_manager
     try:
         return str(users.get_by_natural_key(name).pk)
-    except (ObjectDoesNotExist, ValidationError, ValueError):
+    except ObjectDoesNotExist, ValidationError, ValueError:
         return None
 
 

@@ -168,7 +168,7 @@ async def _visitor(request: HttpRequest, caller: Any) -> Visitor:
 def _context(request: HttpRequest) -> dict[str, Any]:
     try:
         body = json.loads(request.body if len(request.body) <= MAX_BODY else b"")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _Refused("PARSE_ERROR", f"the request is not JSON, or longer than {MAX_BODY} bytes") from None
     context = body.get("context", {}) if isinstance(body, dict) else None
     if not isinstance(context, dict) or not isinstance(context.get("targetingKey", ""), str):

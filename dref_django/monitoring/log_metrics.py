@@ -52,7 +52,7 @@ def consumer_metrics() -> Iterator[Metric]:
         try:
             ping(backends.get_backend(alias))  # a scrape must not wait for long
             found = declared_states(alias)
-        except (DRefError, ImproperlyConfigured):  # `dref_problems` reports it
+        except DRefError, ImproperlyConfigured:  # `dref_problems` reports it
             continue
         for state in found:
             labels = [alias, state.log.name, state.name]

@@ -45,7 +45,7 @@ def _problem_of(ref: BaseRef[Any]) -> str:
         schema = ref._make_schema(backends.get_backend(ref.using))
         if default is not UNSET and not schema.shares(default):
             schema.encode(default)
-    except (ImproperlyConfigured, InvalidCodec):
+    except ImproperlyConfigured, InvalidCodec:
         return ""
     except DRefError as error:
         return str(error)

@@ -35,7 +35,7 @@ def file_of(records):
 def is_accepted(*arguments):
     try:
         call_command(RestoreCommand(), *arguments)  # not "dref", which builds the parsers of all its subcommands
-    except (CommandError, InvalidValue):
+    except CommandError, InvalidValue:
         return False
     return True
 

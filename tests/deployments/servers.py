@@ -145,7 +145,7 @@ class WebServer(SiteProcess):
     def _answers(self) -> bool:
         try:
             return "pid" in self.get("/peek/")
-        except (OSError, AssertionError, http.client.HTTPException):
+        except OSError, AssertionError, http.client.HTTPException:
             return False
 
     def get(self, path: str) -> dict[str, Any]:

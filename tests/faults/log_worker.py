@@ -29,7 +29,7 @@ def write(writer, count):
             say(event="acknowledged", label=label, position=str(orders.append([label, PADDING])))
         except OutcomeUnknown:
             say(event="unknown", label=label)
-        except (Unavailable, Conflict):
+        except Unavailable, Conflict:
             say(event="refused", label=label)
 
 

@@ -122,7 +122,7 @@ def page(layout: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRe
             _save(layout, request, switch)
         else:
             return action.not_done(_with_loss(request, switch, _("Nothing was changed.")), messages.INFO)
-    except (Conflict, NothingDone):
+    except Conflict, NothingDone:
         return _report_conflict(layout, request, Switch(layout, request, flag, labels), ref)
     except (InvalidValue, ValueError) as error:
         return _show(layout, request, switch, ref, _("Nothing was changed. %(error)s") % {"error": error})
@@ -157,7 +157,7 @@ def _is_as_posted(request: HttpRequest, switch: Switch) -> bool:
     try:
         rules = _posted_rules(request, switch)
         return not rules or changed(switch.rollout, rules) == switch.rollout
-    except (InvalidValue, ValueError):
+    except InvalidValue, ValueError:
         return False
 
 

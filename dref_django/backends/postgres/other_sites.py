@@ -30,7 +30,7 @@ def check(backend: PostgresBackend) -> list[CheckMessage]:
         return []  # each tenant has a `django_migrations`
     try:
         ((schema,),) = rows_of(backend, _OTHER_SCHEMA)
-    except (psycopg.Error, ImproperlyConfigured, DRefError):  # other checks report these
+    except psycopg.Error, ImproperlyConfigured, DRefError:  # other checks report these
         return []
     if schema is None:
         return []

@@ -31,7 +31,7 @@ def check(backend: RedisBackend, timeout: float) -> list[CheckMessage]:
     messages = list(_shared_with_cache(backend)) if is_production() else []
     try:
         answers = backend.run(backend.operations.ask(*QUESTIONS), time.monotonic() + timeout)
-    except (NotSent, ReplyLost, DRefError):
+    except NotSent, ReplyLost, DRefError:
         return messages
     where = backend.server.where
     facts = facts_in(answers)

@@ -105,7 +105,7 @@ class Nodes:
         """Sends a request to a Redis node and returns its replies. Remembers whether the node has answered."""
         try:
             answers: list[Any] = yield exchange
-        except (NotSent, ReplyLost):
+        except NotSent, ReplyLost:
             self.mark_failed(exchange.address)
             raise
         if exchange.address is not None:

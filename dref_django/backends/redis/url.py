@@ -51,7 +51,7 @@ def parse(url: str, is_used: Callable[[str], bool]) -> dict[str, Any]:
 def _is_valid(url: str, is_used: Callable[[str], bool]) -> bool:
     try:
         PARSE_URL(with_parameters(url, is_used))
-    except (ValueError, AttributeError, TypeError):  # not shown: the error may contain the password
+    except ValueError, AttributeError, TypeError:  # not shown: the error may contain the password
         return False
     return True
 

@@ -50,7 +50,7 @@ class _PatientSubprocess:
         with subprocess.Popen(command, **options) as server:  # noqa: S603
             try:
                 return subprocess.CompletedProcess(command, server.wait())
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 server.terminate()  # also after SIGINT, which only a terminal sends to both processes
                 with suppress(subprocess.TimeoutExpired):
                     server.wait(GRACE)

@@ -96,7 +96,7 @@ def is_column(label: str) -> bool:
     model, _, field = label.rpartition(".")
     try:
         return bool(apps.get_model(model)._meta.get_field(field).concrete)
-    except (FieldDoesNotExist, LookupError, ValueError):
+    except FieldDoesNotExist, LookupError, ValueError:
         return False
 
 

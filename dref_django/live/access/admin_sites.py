@@ -65,5 +65,5 @@ def _is_served(site: Any) -> bool:
     try:
         path = reverse(f"{site.name}:index").removeprefix(get_script_prefix())
         return getattr(resolve(f"/{path}").func, "admin_site", None) is site
-    except (NoReverseMatch, Resolver404):
+    except NoReverseMatch, Resolver404:
         return False

@@ -140,7 +140,7 @@ def insist(do: Callable[[], R]) -> R:
     while True:
         try:
             return do()
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             if time.monotonic() > deadline:
                 raise
 

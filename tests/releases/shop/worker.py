@@ -239,5 +239,5 @@ def main(tree, folder, backend, database):
             return
         try:
             say("answer", getattr(orders, method)(*arguments), None)
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             say("answer", None, traceback.format_exc())

@@ -123,7 +123,7 @@ async def _ask_node(options: RaftOptions, address: str, timeout: float) -> NodeS
                 *_, body = msgpack.unpackb(await answered)
             finally:
                 channel.close()
-    except (OSError, EOFError, TransportError):  # a timeout is an OSError
+    except OSError, EOFError, TransportError:  # a timeout is an OSError
         return None
     status: NodeStatus = msgpack.unpackb(body)
     return status
@@ -133,7 +133,7 @@ def status_through(attachment: Attachment, timeout: float, *, of_leader: bool = 
     """Asks once for the status of the node that serves this process, or of the leader. Returns None if that fails."""
     try:
         answer, body = attachment.caller.put(Question(Ask.STATUS, ("leader",) if of_leader else ())).result(timeout)
-    except (TimeoutError, RuntimeError):  # RuntimeError: the attachment has just stopped
+    except TimeoutError, RuntimeError:  # RuntimeError: the attachment has just stopped
         return None
     status: NodeStatus | None = msgpack.unpackb(body) if answer is Answer.DONE else None
     return status
@@ -163,7 +163,7 @@ def _read_folder(options: RaftOptions) -> NodeStatus | None:
         with lock, closing(Storage.open(options.data_dir / DATABASE, options.cluster)) as storage:
             snapshot = storage.snapshot()
             log = RaftLog(snapshot, storage.entries(), storage.hard_state.commit)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return None
     members = MembershipHistory(snapshot, log).current
     return {

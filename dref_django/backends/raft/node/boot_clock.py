@@ -25,7 +25,7 @@ def clock_id(database: Path) -> str:
         return ""
     try:
         return f"{boot} {_namespace_offsets()} {_shift()} {_file_id(database)}"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -141,5 +141,5 @@ def user_name() -> str:
     """Returns the name of the system user who runs the command."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError, ImportError):  # a container's user may have no name
+    except KeyError, OSError, ImportError:  # a container's user may have no name
         return "a user without a name"

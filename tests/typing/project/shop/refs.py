@@ -155,7 +155,7 @@ def errors() -> str:
         visits.set(2**62)
     except (Conflict, CounterOverflow, InvalidName, InvalidValue, NotFound, ValueTooLarge, WrongKind) as error:
         return str(error)
-    except (Unsupported, Unavailable, OutcomeUnknown):
+    except Unsupported, Unavailable, OutcomeUnknown:
         return "later"
     except DRefError:
         raise

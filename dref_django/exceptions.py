@@ -14,8 +14,6 @@
   or instead of any change.
 """
 
-from __future__ import annotations
-
 
 class DRefError(Exception):
     """The base class of dref_django's public exceptions."""

@@ -1,7 +1,5 @@
 """Models without tables: they only carry the permissions that the live pages and the admin ask for."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from django.db import models

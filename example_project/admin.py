@@ -3,8 +3,6 @@
 The pages of refs, locks and elections need no line here: they come with `dref_django` in INSTALLED_APPS.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 

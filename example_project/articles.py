@@ -1,7 +1,5 @@
 """The articles: rows with live counters and a flag, sorted by a score that the database mirrors."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.http import HttpRequest, HttpResponse

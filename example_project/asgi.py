@@ -1,7 +1,5 @@
 """HTTP and websockets of the demo in one application; `uvicorn example_project.asgi:application`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

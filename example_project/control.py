@@ -3,8 +3,6 @@
 A request is an empty file in a folder that only the launcher's user can open, so the launcher needs no port.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs the jobs that outlive their request, in threads. A real shop would hand them to its task queue."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """The shop's models. The values of their ref fields are stored in the backend, not in the database."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db import models

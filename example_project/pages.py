@@ -1,7 +1,5 @@
 """What all pages of the demo have in common: the menu, the visitor's name, and the answers to buttons."""
 
-from __future__ import annotations
-
 import random
 from http import HTTPStatus
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Only `example_project.demo` and compose.yaml create these users. Both serve on 127.0.0.1 alone.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Final

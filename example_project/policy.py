@@ -1,7 +1,5 @@
 """Visitors may watch what their pages show. The script of the dashboard may also follow the chat, click and switch."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, WATCH, AsRendered

@@ -1,7 +1,5 @@
 """The refs that the demo's pages show."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A lock that visitors compete for: only its holder writes the report."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.http import HttpRequest, HttpResponse

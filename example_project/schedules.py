@@ -1,7 +1,5 @@
 """The demo's periodic jobs."""
 
-from __future__ import annotations
-
 from dref_django import schedule
 
 from . import refs

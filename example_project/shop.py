@@ -1,7 +1,5 @@
 """The shop's page and its buttons."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each sees the others go, and would report lost nodes and locks. In a real site these warnings are wanted.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

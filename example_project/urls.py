@@ -1,7 +1,5 @@
 """The demo's pages and their buttons, the admin, and what monitoring asks for."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 from django.urls import include, path
 

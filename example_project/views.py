@@ -4,8 +4,6 @@ Each button is a plain form: without JavaScript it posts and the page comes agai
 background, or changes the ref over the page's own connection.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from django.http import Http404, HttpRequest, HttpResponse

@@ -3,8 +3,6 @@
 The leader writes the pulse once a second. When it is asked to, or dies, another one is elected.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

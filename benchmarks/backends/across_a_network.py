@@ -3,8 +3,6 @@
 The contenders are those of `increments` and `free_locks`, which measure on loopback. Here the clock matters most.
 """
 
-from __future__ import annotations
-
 from benchmarks import harness
 from benchmarks.locks import free_locks
 from benchmarks.refs import increments

@@ -4,8 +4,6 @@ Each task has a name of its own, except in the rows of one shared counter. The p
 defaults allow. They notify nobody, and the advisory lock keeps its connection while it is held.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -6,8 +6,6 @@ Each command runs once, in a process of its own, whose start is included. Half o
 values of 100 bytes. The peers copy what the same server stores for these refs; they notify no watcher.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

@@ -3,8 +3,6 @@
 The long round trip makes each additional request visible in a single call. The peers keep their connections open.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """What do our own connections and pools save, beside those of redis-py and psycopg?"""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks import harness

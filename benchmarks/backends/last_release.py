@@ -10,8 +10,6 @@ A page is one request through Django's default middleware, without a web server.
 process from PostgreSQL.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The pages of `last_release`. Each is a whole request, for a row that is new to the process."""
 
-from __future__ import annotations
-
 import io
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The calls of `last_release` that involve rows or transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module

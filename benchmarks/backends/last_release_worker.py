@@ -3,8 +3,6 @@
 valgrind and strace end one count and begin the next at each call of `getppid`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """What does a pooler in transaction mode cost without LISTEN_DSN?"""
 
-from __future__ import annotations
-
 from functools import partial
 
 from benchmarks import harness

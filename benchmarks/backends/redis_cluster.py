@@ -5,8 +5,6 @@ The busiest node limits a cluster, so this measures its processor time per incre
 Capacity is computed from that time, relative to one primary without SHARDED_NOTICES. Needs Linux and Redis 7.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import time

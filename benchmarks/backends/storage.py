@@ -3,8 +3,6 @@
 Needs Linux.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import shutil

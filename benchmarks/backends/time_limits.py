@@ -4,8 +4,6 @@ The tests show that such calls end; this shows how punctually. Under a frozen se
 counts. Ours share two connections, so that waiting for one, connecting and retrying must all fit into the limit.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 All processes append to one log. Each peer encodes the same event of about 100 bytes, and decodes it in a replay.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

@@ -3,8 +3,6 @@
 All processes use one key, and no call is refused. The peers are called below their view decorators, as `take` is.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import statistics

@@ -3,8 +3,6 @@
 Of two hosts the first one is killed. Each job, due every second, adds to a list in Redis.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What do adding to a series, writing it and reading it cost, beside a hash in Redis and a table in PostgreSQL?"""
 
-from __future__ import annotations
-
 import random
 import sys
 import time

@@ -1,7 +1,5 @@
 """What does a value on a row cost beside a column: F(), a page of 100 rows, a hot counter, a mirrored column?"""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final, cast
 

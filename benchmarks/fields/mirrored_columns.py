@@ -4,8 +4,6 @@ Refs on Redis, rows on PostgreSQL. Each contender is a new process, and finds ev
 `python -m benchmarks.fields.mirrored_columns 100000` measures other sizes.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 import sys

@@ -1,7 +1,5 @@
 """What does it cost to create, iterate, show, serialize, dump and delete many rows, beside columns?"""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from functools import partial

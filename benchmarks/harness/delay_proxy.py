@@ -1,7 +1,5 @@
 """A proxy in a process of its own, which adds the round trip of a real network to the servers on loopback."""
 
-from __future__ import annotations
-
 import select
 import socket
 import sys

@@ -6,8 +6,6 @@ work, the table also shows its processor time per call, which depends least on w
 compares processor time alone, that of the servers included.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import threading

@@ -5,8 +5,6 @@ tables and that line. The headings, their order, the text after that line and th
 written by hand.
 """
 
-from __future__ import annotations
-
 import datetime
 import importlib.metadata
 import os

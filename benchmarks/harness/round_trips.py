@@ -3,8 +3,6 @@
 A count follows from the order of the messages, so it leaves out the time that clients and servers compute or sleep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple

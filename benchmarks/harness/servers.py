@@ -1,7 +1,5 @@
 """Starts real servers, and configures Django to use them."""
 
-from __future__ import annotations
-
 import atexit
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

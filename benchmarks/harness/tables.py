@@ -1,7 +1,5 @@
 """Prints results as Markdown tables."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping, Sequence
 

@@ -6,8 +6,6 @@ counter is in Redis. "idle" has no commits, and "busy" has one per second. Each 
 the processor time of the worker, polls included. It needs the npm packages of `make browser`.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What does it cost to query and render a table with three live columns, beside a plain table?"""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable

@@ -8,8 +8,6 @@ have connected, as they do after a deploy.
 `python -m benchmarks.live.columns 1000` measures only that number of pages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """A help desk with the guide's set-up of live pages, which `shared_blocks` and `memory_over_visits` serve."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -5,8 +5,6 @@ it over a websocket, and leaves. The ASGI application is called in this process;
 `python -m benchmarks.live.memory_over_visits 5000` makes fewer visits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

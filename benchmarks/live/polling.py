@@ -12,8 +12,6 @@ pages share the fixed costs of its process; the benchmark `columns` has thousand
 `python -m benchmarks.live.polling 4` is a quick trial with phases of 4 s.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import os

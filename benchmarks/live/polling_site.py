@@ -1,7 +1,5 @@
 """The site that `polling` serves: the same column of 5 or 500 rows, as live tags and as an htmx fragment."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

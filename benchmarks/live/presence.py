@@ -10,8 +10,6 @@ project. The time of the backend's server is not included. Other rooms have one 
 `python -m benchmarks.live.presence 10` is a quick trial with 10 members.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

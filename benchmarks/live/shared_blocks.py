@@ -5,8 +5,6 @@ when it hears of the commit. The figure is the server's processor time, from the
 `python -m benchmarks.live.shared_blocks 200` measures other numbers of pages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -8,8 +8,6 @@ The last table is that of `shared_blocks`: what a commit costs with many open pa
 Needs chromium, as `make browser` does.
 """
 
-from __future__ import annotations
-
 import time
 import warnings
 from collections.abc import Callable

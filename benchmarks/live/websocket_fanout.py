@@ -11,8 +11,6 @@ get it as soon as they read. It asks twice, as Python's garbage collector, left 
 sockets' objects again and again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

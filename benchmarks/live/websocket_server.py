@@ -3,8 +3,6 @@
 As `storm` it is what writes to all of them instead.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

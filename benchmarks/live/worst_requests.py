@@ -4,8 +4,6 @@ It sends the worst requests that we know, and seeded random ones, each as large 
 repeat a short pattern in one place of a name, a token or a ticket, which is how super-linear parsers show themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

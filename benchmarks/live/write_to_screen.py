@@ -8,8 +8,6 @@ figure are waiting for the next one.
 Needs chromium, as `make browser` does.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import tempfile

@@ -1,7 +1,5 @@
 """How fast and how fair is a lock that 8 processes compete for, holding it for 2 ms, at a round trip of 1 ms?"""
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

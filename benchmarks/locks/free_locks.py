@@ -3,8 +3,6 @@
 Each contender makes its lock anew for each call, as a view does.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -3,8 +3,6 @@
 The time starts at the call of the release, which has a round trip of its own.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """The other process of `handover`: for each line on its input waits for the lock and prints when it held it."""
 
-from __future__ import annotations
-
 import sys
 import time
 

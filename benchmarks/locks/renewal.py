@@ -1,7 +1,5 @@
 """What does keeping 1,000 locks cost: commands at the server, and CPU of the process?"""
 
-from __future__ import annotations
-
 import resource
 import threading
 import time

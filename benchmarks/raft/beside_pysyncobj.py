@@ -1,7 +1,5 @@
 """How fast are three nodes of the embedded cluster, beside PySyncObj (whose journal is never synced to the disk)?"""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """One node of the compared clusters: does what it is told on stdin, answers with JSON on stdout."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -4,18 +4,15 @@ The store has counters, values with a time to live and released locks in equal p
 makes some increments one by one, and exits. The figures are the processor time until its first read is answered.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from dref_django.backends.raft.backend import RaftBackend
+lazy from dref_django.backends.raft.backend import RaftBackend
 
 ROOT: Final = Path(__file__).parents[2]
 SIZES: Final = (15_000, 150_000)

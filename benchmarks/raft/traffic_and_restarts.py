@@ -4,8 +4,6 @@ python -m benchmarks raft_costs                           # all but the idle min
 python -m benchmarks.raft.traffic_and_restarts idle 10    # that nobody is elected in 10 idle minutes
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json
@@ -14,13 +12,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
 from benchmarks import harness
 from tests.support.servers import free_port
-
-if TYPE_CHECKING:
-    from dref_django.backends.raft.backend import RaftBackend
+lazy from dref_django.backends.raft.backend import RaftBackend
 
 INCREMENTS: Final = 100_000
 WIDTH: Final = 64

@@ -1,7 +1,5 @@
 """How long after a write does another process's callback run?"""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

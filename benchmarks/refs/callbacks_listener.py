@@ -1,7 +1,5 @@
 """The other process of `callbacks`: prints, for each time stamp that arrives, the nanoseconds that it took."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

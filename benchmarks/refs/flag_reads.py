@@ -1,7 +1,5 @@
 """What does asking a feature flag cost when nothing has changed?"""
 
-from __future__ import annotations
-
 from benchmarks import harness
 
 

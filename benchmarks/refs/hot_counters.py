@@ -1,7 +1,5 @@
 """What do 16 processes, and 16 threads of one, on one hot counter reach, beside F() on one row?"""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

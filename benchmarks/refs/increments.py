@@ -1,7 +1,5 @@
 """Does an increment with version, op id and notice cost more than the plain one a user would write?"""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

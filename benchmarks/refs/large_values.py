@@ -1,7 +1,5 @@
 """How many bytes travel when one field of a 100 KB value changes?"""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What does it cost to ask for whom a flag is on?"""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import cycle
 from typing import Any

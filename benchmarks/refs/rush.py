@@ -3,8 +3,6 @@
 Each process buys until it is refused. This process fills the stock, and runs the Raft node.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

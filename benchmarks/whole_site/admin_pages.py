@@ -1,7 +1,5 @@
 """How long does the admin take to show a page of 100,000 refs, beside as many of Django's groups?"""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

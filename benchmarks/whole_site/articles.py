@@ -1,7 +1,5 @@
 """Chooses the articles that visitors request."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from itertools import accumulate

@@ -3,8 +3,6 @@
 The delay only has to be long enough that requests which are sent together also travel together on a busy machine.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys
@@ -14,14 +12,12 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from benchmarks import harness
 from benchmarks.harness import round_trips
 from benchmarks.locks.free_locks import passed
-
-if TYPE_CHECKING:
-    from benchmarks.whole_site.distance_site import Site
+lazy from benchmarks.whole_site.distance_site import Site
 
 ROUND_TRIP: Final = 0.04
 WARM_UP: Final = 12

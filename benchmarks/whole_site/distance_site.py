@@ -1,7 +1,5 @@
 """The site of `distance`: the same calls with columns and the usual packages, and with refs on each backend."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """How much memory does a ref take in the process, and how much a watched one?"""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from collections.abc import Callable

@@ -4,8 +4,6 @@ valgrind counts the instructions, so a busy machine does not disturb the figures
 Memory, threads and connections come from a run without valgrind. Needs Linux.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

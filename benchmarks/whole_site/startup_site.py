@@ -3,8 +3,6 @@
 valgrind ends one count and begins the next at each call of `getppid`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -4,8 +4,6 @@ One worker of each server has all views (`whole_requests_site`), and the clients
 That worker also runs the Raft node. The processor time of the HTTP clients is not counted.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import statistics

@@ -1,7 +1,5 @@
 """The site of `whole_requests`: the same view with a column and django-waffle, and with refs; each also async."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async

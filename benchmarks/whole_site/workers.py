@@ -7,8 +7,6 @@ which Linux gives to a random worker. On Raft, one of the workers runs the node.
 `python -m benchmarks.whole_site.workers 8 100` measures other numbers of workers.
 """
 
-from __future__ import annotations
-
 import collections
 import json
 import os

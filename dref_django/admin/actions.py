@@ -1,7 +1,5 @@
 """Ends each POST to the admin's pages with a redirect and one message, which is true also after a backend's error."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The search and the paging of the admin's lists."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final, TypeVar
 

@@ -1,7 +1,5 @@
 """Draws numbers as a small SVG line: the history of a ref, or the points of a series."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from decimal import Decimal

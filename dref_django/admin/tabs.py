@@ -1,7 +1,5 @@
 """Finds the inspector's pages that have something to show in this project."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.core.exceptions import ImproperlyConfigured

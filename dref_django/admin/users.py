@@ -1,7 +1,5 @@
 """Converts between the usernames that the admin shows and the primary keys, which never change, that rollouts store."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any, Final

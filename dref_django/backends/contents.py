@@ -1,7 +1,5 @@
 """All entries of a backend, as `Backend.read_contents()` returns them for backups and copies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, cast
 

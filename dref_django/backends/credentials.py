@@ -3,8 +3,6 @@
 Django's `sensitive_variables` is not enough: it has no effect on the debug page, and other reporters ignore it.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import Iterator

@@ -11,8 +11,6 @@ A flow (update a ref, take a lock) yields steps and receives their results:
 An exception of a step is raised inside the flow, at its `yield`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect

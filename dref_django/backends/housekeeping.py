@@ -1,7 +1,5 @@
 """Tells a backend which threads do work that no caller waits for, such as notifications and checks for data loss."""
 
-from __future__ import annotations
-
 import threading
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Makes the idempotency keys of changes."""
 
-from __future__ import annotations
-
 import os
 
 from dref_django.core.commands import OP_ID_SIZE

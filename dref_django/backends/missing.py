@@ -1,7 +1,5 @@
 """The stand-in for a missing `DREF_BACKEND`, which raises an error that says what to add."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The base class and the registry of logs, series and limits, which are each declared under a name on a backend."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any, ClassVar, Final, Generic, TypeVar
 from weakref import WeakValueDictionary

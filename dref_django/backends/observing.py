@@ -1,7 +1,5 @@
 """Calls observers (metrics, tracing) after each batch of commands that a backend has executed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dref_django.core.commands import Command

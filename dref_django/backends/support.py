@@ -1,7 +1,5 @@
 """Asks a backend's server whether it knows a command. `Backend.supports` answers only for this process."""
 
-from __future__ import annotations
-
 from dref_django.core.commands import Command
 from dref_django.exceptions import DRefError, Unsupported
 

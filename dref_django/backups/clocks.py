@@ -4,8 +4,6 @@ Both are at least the time of the server that gives them out. A store forgets a 
 row remembers its token for ever. So tokens cannot be copied lock by lock: the target's clock has to pass them all.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

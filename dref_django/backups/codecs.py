@@ -3,8 +3,6 @@
 They are not converted: stored bytes name neither their type nor their codec, and a command does not know every ref.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dref_django.backends import Backend

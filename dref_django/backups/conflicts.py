@@ -1,7 +1,5 @@
 """Keeps a move from overwriting or deleting a value that was changed in the target, too."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypeAlias

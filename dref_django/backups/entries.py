@@ -1,7 +1,5 @@
 """Decides which entries a backup or a copy includes, and reads and writes them in bulk."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

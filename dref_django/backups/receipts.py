@@ -4,8 +4,6 @@ Each ref has a receipt, which is changed by compare-and-set in one batch with th
 once, also if a reply is lost, the command is killed, or it runs twice at the same time.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Iterator

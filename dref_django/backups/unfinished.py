@@ -1,7 +1,5 @@
 """Detects an unfinished restore, by a marker that the store holds from the restore's first change to its last."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dref_django.backends import Backend

@@ -1,7 +1,5 @@
 """Builds the path under which a browser reaches a request's view, also if the site is served below a URL prefix."""
 
-from __future__ import annotations
-
 from django.http import HttpRequest
 from django.utils.encoding import iri_to_uri
 

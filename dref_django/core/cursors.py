@@ -1,7 +1,5 @@
 """The cursor of a scan on a server that cannot list names in order, such as Redis Cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Self
 

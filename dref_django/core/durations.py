@@ -1,7 +1,5 @@
 """Reads and writes durations as people write them, such as "90d", "1h30m" and "5 min"."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

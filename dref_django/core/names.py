@@ -1,7 +1,5 @@
 """Makes and reads the names under which refs and locks are stored."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection
 from typing import Any, Final

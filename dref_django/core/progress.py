@@ -1,7 +1,5 @@
 """Prints the progress of long-running work, for management commands and migrations."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Lists the reserved groups that hold our internal records, so that backups, copies and health checks know them."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

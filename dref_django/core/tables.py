@@ -1,7 +1,5 @@
 """Looks for a table in a database."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from django.db.backends.base.base import BaseDatabaseWrapper

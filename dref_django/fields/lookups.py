@@ -1,9 +1,7 @@
 """Follows lookups such as `"article__views"` from rows to the related rows whose refs are meant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import models
@@ -11,9 +9,7 @@ from django.db.models.constants import LOOKUP_SEP
 from django.db.models.manager import BaseManager
 
 from .registry import ref_field, ref_fields
-
-if TYPE_CHECKING:
-    from .definitions import DRefField
+lazy from .definitions import DRefField
 
 ALL: Final = "*"
 """Stands for all ref fields of the model when it is given in place of a field's name."""

@@ -4,8 +4,6 @@ A view that passes a part of its URL to `at()` lets visitors choose such keys, l
 Which keys fail depends on the database, its encoding and its driver, so only a query can tell.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 

@@ -1,7 +1,5 @@
 """Sets the language of messages in the shell and the admin, while numbers and dates keep the user's formats."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ JSON that fits the type exactly is decoded as it is. Any other JSON is read part
 Decimal and "02:00:00" a duration. For a simple type, text that is not JSON goes to the type's form field.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

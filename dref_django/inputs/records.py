@@ -1,7 +1,5 @@
 """Takes dataclasses, NamedTuples, TypedDicts and msgspec Structs apart, and puts them together again."""
 
-from __future__ import annotations
-
 import sys
 import types
 from collections.abc import Mapping

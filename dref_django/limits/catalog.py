@@ -1,7 +1,5 @@
 """Finds rate limits and their keys for the admin and the shell, and reports why they cannot count."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

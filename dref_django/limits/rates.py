@@ -1,7 +1,5 @@
 """Reads rates as people write them, such as "100/hour", "10/5m" and "5 per minute"."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Caches rejections briefly, so that a client who keeps asking costs the backend only one request per second."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from dref_django.backends.base import Backend

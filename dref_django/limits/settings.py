@@ -1,7 +1,5 @@
 """Reads and checks the setting `DREF_LIMITS`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache

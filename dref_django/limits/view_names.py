@@ -6,8 +6,6 @@ requests differs between processes, so it is never used: limits that only it cou
 warning is logged.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections import Counter

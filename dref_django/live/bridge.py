@@ -1,7 +1,5 @@
 """Forwards changes to a group of a channel layer."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

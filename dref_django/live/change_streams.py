@@ -1,7 +1,5 @@
 """Opens the stream of changes that a project's consumer or a `GroupBridge` asks for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dref_django.refs import column_names

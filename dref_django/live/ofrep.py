@@ -6,8 +6,6 @@ They evaluate the flags and other refs that the project declares, if the policy 
 Only results leave the server, never rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

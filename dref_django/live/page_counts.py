@@ -1,16 +1,13 @@
 """Counts the live pages that this process serves, for metrics: `counts("default").sockets`."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dref_django.core.process import lifecycle
 
-if TYPE_CHECKING:
-    from .page.connection import PageConnection
+lazy from .page.connection import PageConnection
 
 
 class Counts(NamedTuple):

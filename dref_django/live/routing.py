@@ -1,7 +1,5 @@
 """URL patterns of the websocket, for the project's asgi.py; docs/operations/live_pages.md shows where they go."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.conf import settings as django_settings

@@ -5,8 +5,6 @@ statement. So the database checks: each row of a `FencedModel` stores the highes
 older tokens. (M. Kleppmann, "How to do distributed locking", 2016; the idea is Chubby's sequencer.)
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

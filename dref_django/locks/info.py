@@ -1,7 +1,5 @@
 """What the inspection of a lock returns: the lock, its holders and its waiters."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any

@@ -4,8 +4,6 @@ A scan is not a snapshot: it may miss log pages that were removed meanwhile, and
 open page. Each page names its predecessor and the key of that page's last event, so a missing page is detected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final, TypeAlias, cast

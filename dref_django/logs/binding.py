@@ -1,7 +1,5 @@
 """Combines a log's declaration with its backend, for the code that reads and writes the log."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from dref_django import backends

@@ -1,7 +1,5 @@
 """The retention limits of a log, and how a deploy changes them."""
 
-from __future__ import annotations
-
 from functools import reduce
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds logs by name, for the admin, the shell, live pages and the health check."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from dref_django import backends

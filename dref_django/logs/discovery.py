@@ -4,8 +4,6 @@ Many projects have a `logs.py` for something else, which may configure logging, 
 So a module is imported only if its source looks like a declaration.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A follower watches the open page through the hub. The newest copy has the whole 
 and a follower that keeps up sends no request. One that is further behind reads the filed pages.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, TypeVar
 

@@ -4,8 +4,6 @@ The index comes in parts: the entry `pages:<n>` lists the pages whose last numbe
 fewer events than `SPAN`, so the page of an event is in one of two parts that follow from its number.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator

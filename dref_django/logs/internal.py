@@ -1,7 +1,5 @@
 """Access to a log's internals for the other packages of dref_django. Not for use in projects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeVar
 

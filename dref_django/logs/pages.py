@@ -5,8 +5,6 @@ it in the index (`index.py`), and begins the next. `open` ends with all the othe
 on it guards every change.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Reads a log from a position onwards, and marks each place where events are missing."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Generic, TypeVar

@@ -4,8 +4,6 @@ Django orders independent apps by name, so a project's data migration may run be
 becomes a ref field run before all migrations, and so does the lock of `dref run`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from django.core.exceptions import ImproperlyConfigured

@@ -4,8 +4,6 @@ They are not models, so Django does not create them in a test database without m
 migration again. This module does not import the backend, because it must work without psycopg 3.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Collection, Sequence

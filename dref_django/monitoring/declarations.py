@@ -1,7 +1,5 @@
 """Tells whether a project needs a backend. It does not if it has only blocks, live lists and live columns."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from dref_django.backends.missing import is_for_pages

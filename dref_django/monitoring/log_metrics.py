@@ -1,7 +1,5 @@
 """The metrics of logs and their consumers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

@@ -3,19 +3,15 @@
 A model with a ref field has imported `fields` at start-up, so no requests race to import it here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.apps import apps
 
 from dref_django.backends import Backend
 from dref_django.refs.declared import declared_ref
-
-if TYPE_CHECKING:
-    from dref_django.fields import DRefField
-    from dref_django.fields.lifecycle.orphans import Orphan
+lazy from dref_django.fields import DRefField
+lazy from dref_django.fields.lifecycle.orphans import Orphan
 
 
 def _has_ref_fields() -> bool:

@@ -1,7 +1,5 @@
 """System checks of the set-ups that lose values, or share them with another site. They stop `migrate`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Turns on metrics and tracing if the settings ask for them. Otherwise they are not even imported."""
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from django.conf import settings

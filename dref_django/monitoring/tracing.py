@@ -6,8 +6,6 @@ Spans are named `dref read`, `dref write`, `dref acquire` ... and are children o
 `dref.alias`, `dref.operation`, `dref.names` (the first few), `dref.commands` (how many), `dref.outcome`.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds stored refs that no code in this process declares, such as a flag whose feature has been removed."""
 
-from __future__ import annotations
-
 from dref_django.core.commands import ABSENT
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_ref

@@ -1,7 +1,5 @@
 """The system check that finds declared refs whose values cannot be stored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core import checks

@@ -1,7 +1,5 @@
 """Recognizes the names of live columns, so that nobody watches one as a ref that never gets a value."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ A ref is declared when it is created with a name, or, as a class attribute, when
 when it is garbage-collected.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Decides which buffered counters go into the next request of a flush, and which must wait because of a failure."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

@@ -3,8 +3,6 @@
 It is only a warning, since tests and programs may mean to replace the attribute.
 """
 
-from __future__ import annotations
-
 import warnings
 import weakref
 from typing import Any

@@ -5,17 +5,13 @@ replayed without that block's steps. A step of another task that then finds a di
 never happened. It cannot be run again, so the transaction fails, unless that task's block is undone too.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from dref_django.core.commands import MUTATIONS, Command, Data, Delete, Read, Reply, Status, Write
 
 from .tracked_value import TrackedValue
-
-if TYPE_CHECKING:
-    from .unit_of_work import UnitOfWork
+lazy from .unit_of_work import UnitOfWork
 
 
 @dataclass(eq=False, slots=True)

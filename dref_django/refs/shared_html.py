@@ -1,7 +1,5 @@
 """Tells whether the HTML that a template is rendering may be served to other visitors."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from contextvars import ContextVar

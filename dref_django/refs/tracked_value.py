@@ -1,7 +1,5 @@
 """Tracks a ref's value while changes to it are buffered and not yet written, as in a transaction."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Calls the project's `DREF_VISITOR_ATTRIBUTES` function, with or without a request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from typing import Any, Final, NoReturn, Self

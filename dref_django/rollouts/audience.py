@@ -1,7 +1,5 @@
 """Checks the groups and users that a rollout names against the database and its models."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.apps import apps

@@ -1,7 +1,5 @@
 """Finds a flag by a name that a person has written in a template, a command or a test."""
 
-from __future__ import annotations
-
 from dref_django.backends import settings as conf
 from dref_django.exceptions import InvalidName
 from dref_django.refs.declared import declared_classes, known_ref

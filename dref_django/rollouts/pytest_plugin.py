@@ -1,7 +1,5 @@
 """The pytest fixture `override_flag`. Loaded in every project's tests, so it imports nothing of ours at the top."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts values to strings for comparison: a rule is stored as strings, but an attribute may be any object."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from typing import Any

@@ -4,8 +4,6 @@ If each tenant of django-tenants has its own users, a rule stores a user as "acm
 an earlier release, and matches in every tenant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final

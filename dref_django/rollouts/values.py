@@ -1,7 +1,5 @@
 """Reads refs other than flags as values for OpenFeature: strings, numbers and structures."""
 
-from __future__ import annotations
-
 import enum
 import json
 from decimal import Decimal

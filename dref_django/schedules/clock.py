@@ -1,7 +1,5 @@
 """The clock of a backend's server. All hosts use it for schedules instead of their own clocks."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds out whether a management command is loading the project. All of them run `AppConfig.ready()`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

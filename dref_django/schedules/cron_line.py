@@ -3,8 +3,6 @@
 What cronsim understands is passed on unchanged. A line that other programs read in different ways is rejected.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable

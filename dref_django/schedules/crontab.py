@@ -1,7 +1,5 @@
 """Reads Celery's `crontab()` objects, without importing Celery."""
 
-from __future__ import annotations
-
 from datetime import tzinfo
 from typing import Any, Final, Protocol, TypeGuard
 

@@ -4,8 +4,6 @@ That happens when the schedules are first listed, and not at startup: a task que
 first. Other `tasks.py` are left alone, because they may be slow to import, or need what only workers have.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The queue in which a scheduler keeps its schedules, ordered by when each is due for a check."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from heapq import heappop, heappush
 from typing import NamedTuple

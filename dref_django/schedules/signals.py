@@ -4,8 +4,6 @@ They are sent on the thread of the run, and the sender is the function or task. 
 does not affect the run.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.dispatch import Signal

@@ -6,24 +6,20 @@ An occurrence is a moment in UTC, so it is unique. When local time changes (dayl
 - Other times are due once per day: a repeated time at its first pass, a skipped time right after the clock change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 from zoneinfo import ZoneInfo, available_timezones
 
 from django.conf import settings
+lazy from cronsim import CronSim
 
 from dref_django.core import clock
 from dref_django.core.parsing import bare
 
 from .cron_line import doubts, read_line, without_needless_steps
 from .crontab import Crontab, fields_of
-
-if TYPE_CHECKING:
-    from cronsim import CronSim
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 SHORTEST: Final = 1.0

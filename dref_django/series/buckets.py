@@ -1,7 +1,5 @@
 """Merges and evaluates buckets, each of which aggregates a series' values for one interval."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Iterable, Sequence
 from decimal import Decimal

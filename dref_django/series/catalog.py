@@ -1,7 +1,5 @@
 """Finds series by name, for the admin, the shell and live pages."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dref_django import backends

@@ -4,8 +4,6 @@ As with counters, the target gets what the source has gained since the last pass
 page as it was copied last, and both change in one batch. So a page that is copied again adds nothing.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from dref_django.backends.flows import Flow

@@ -4,8 +4,6 @@ Processes of two releases may declare different resolutions. Each writes all tha
 resolution has every value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Access to a series' internals for the other packages of dref_django. Not for use in projects."""
 
-from __future__ import annotations
-
 from dref_django import backends
 from dref_django.backends.flows import Flow, drive
 

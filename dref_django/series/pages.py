@@ -1,7 +1,5 @@
 """The stored form of a series: pages of 60 buckets, named by their step and time. See docs/internals/format.md."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, TypeAlias

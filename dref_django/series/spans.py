@@ -1,7 +1,5 @@
 """Parses the lengths of time that describe a series, such as "10s" and "90d"."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

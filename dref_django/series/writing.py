@@ -4,8 +4,6 @@ A write reads the head and its pages, merges, and replaces them in one compare-a
 value or none has, and a batch that arrives late fails, since the head has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """A bounded buffer of changes for a slow reader."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 So no callback inherits another's tenant or language, while a project's only callback keeps what it has activated.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass

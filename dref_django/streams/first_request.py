@@ -1,7 +1,5 @@
 """Starts the registered callbacks with the first request. Every project loads this module, so it imports little."""
 
-from __future__ import annotations
-
 import sys
 
 from dref_django.core.hooks.first_request import at_each_request

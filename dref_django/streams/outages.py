@@ -1,7 +1,5 @@
 """Lets a wait for a lock, a change or an event continue while the backend is down."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

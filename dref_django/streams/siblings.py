@@ -4,8 +4,6 @@ A *sibling* is another counter or flag of the row that a page shows. It is watch
 value. If the server denies the sibling, or it is damaged, those requests fail as a whole, although nobody asked for it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -4,8 +4,6 @@ A stream starts with a snapshot and continues with every later change. By defaul
 value. With `every=True` each change is delivered, up to `buffer` waiting ones; what is dropped shows as a gap.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Keeps the feed subscribed to all watched names and prefixes, with as few requests as possible."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Computes what identifies a `dref_block`, so that a page finds it in a later rendering of its view."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator, Mapping, Sequence

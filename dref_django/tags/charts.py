@@ -1,7 +1,5 @@
 """The tag `dref_chart`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Only a `dref_block` after `dref_script` writes it: then the response is a whole page, and its nonce is known.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.template import Context

@@ -1,7 +1,5 @@
 """Translates the texts that the scripts of live pages show. Each text is also in a script, as its fallback."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

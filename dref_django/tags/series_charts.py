@@ -1,7 +1,5 @@
 """Renders series for tags: as a chart that has all its points from the start, or as a total."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -7,14 +7,11 @@ soon as the package is installed. The names are loaded when they are first used,
 package in every project.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-if TYPE_CHECKING:
-    from .clock import ManualClock
-    from .isolation import IsolatedRefsMixin, isolate
+lazy from .clock import ManualClock
+lazy from .isolation import IsolatedRefsMixin, isolate
 
 _HOME_OF = {"IsolatedRefsMixin": "isolation", "ManualClock": "clock", "isolate": "isolation"}
 

@@ -1,7 +1,5 @@
 """A clock that tests move by hand."""
 
-from __future__ import annotations
-
 import time
 import weakref
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Django lists only the calling thread's connections. So the app notes each one as it connects, from the start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -13,8 +13,6 @@ them at any time:
 Both records stay. Without them, a process that was frozen before step 2 would add the value again.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The admin on every backend, and a client for each kind of user."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """Extracts the text of the admin's pages."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 from typing import Any

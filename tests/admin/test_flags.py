@@ -1,7 +1,5 @@
 """The list of flags, and switching one for some visitors."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 from typing import Any

@@ -1,7 +1,5 @@
 """Locks and elections, and breaking them."""
 
-from __future__ import annotations
-
 import os
 import socket
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """100,000 refs."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 import redis

@@ -1,7 +1,5 @@
 """The rooms and who is in them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

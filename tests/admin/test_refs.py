@@ -1,7 +1,5 @@
 """The list of refs and the page of one."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from html import unescape

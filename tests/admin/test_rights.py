@@ -1,7 +1,5 @@
 """Every page and action, as each kind of user."""
 
-from __future__ import annotations
-
 import pytest
 from django.contrib.admin import AdminSite
 from django.http import HttpResponseBase

@@ -1,7 +1,5 @@
 """The page of schedules: what it shows, and pausing, resuming and running them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

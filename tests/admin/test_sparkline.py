@@ -1,7 +1,5 @@
 """The line of a number's history."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The pages with django-unfold, which replaces the default admin site and every template of its frame."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

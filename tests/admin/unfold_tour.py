@@ -1,7 +1,5 @@
 """Loads every page with django-unfold, in a process of its own: `python -m tests.admin.unfold_tour`. Prints JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """A fixture for a crowd of processes on the test's backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from dref_django.backends import Backend

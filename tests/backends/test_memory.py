@@ -1,7 +1,5 @@
 """A time limit that strikes within a transaction on the memory backend leaves all of it, or nothing."""
 
-from __future__ import annotations
-
 import sys
 from types import FrameType
 from typing import Any

@@ -1,7 +1,5 @@
 """Settings: every shape they may have, and a sentence that says what to do for those they may not."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

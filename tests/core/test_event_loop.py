@@ -1,7 +1,5 @@
 """The process's background loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

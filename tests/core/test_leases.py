@@ -1,7 +1,5 @@
 """Leases under random stories: one holder, rising tokens, first come first served, and nobody waits for ever."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Splices: whatever the two byte strings, applying the splice gives the new one, and it is small when it can be."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The store by itself: a pure function of what it was told. What each command means is in the conformance suite."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

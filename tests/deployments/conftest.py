@@ -1,7 +1,5 @@
 """Fixtures of the deployments: the backend, and a database that the site's processes share."""
 
-from __future__ import annotations
-
 import secrets
 import sqlite3
 from pathlib import Path

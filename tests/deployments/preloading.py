@@ -1,7 +1,5 @@
 """`preloaded_site` under `gunicorn --preload`, and a Redis that speaks TLS."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

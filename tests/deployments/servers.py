@@ -1,7 +1,5 @@
 """The site as a process: started by each server's own command."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

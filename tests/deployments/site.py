@@ -1,7 +1,5 @@
 """The site: a flag, a counter, a lock and a query, each with its own address. Every answer names the worker."""
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """The site's Celery tasks. They count what they have done in refs, so that no result store is needed."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Celery's forked workers lose nothing, whatever a time limit interrupts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dref_django import Counter, backends, lock

@@ -3,8 +3,6 @@
 After SIGTERM or Ctrl-C the counts and series are written, a running job has ended, and no lease or presence is left.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor

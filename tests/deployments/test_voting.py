@@ -1,7 +1,5 @@
 """A host that serves votes before it has used a ref. Commands, checks, tests and scripts start no node."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """What the packages do with a model is not changed by its ref fields, and they lose no value of them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from importlib import import_module

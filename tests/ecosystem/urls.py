@@ -1,7 +1,5 @@
 """The site's pages: an API of Django REST framework, one of django-ninja, the admin, and a template."""
 
-from __future__ import annotations
-
 import django_filters
 from django.contrib import admin
 from django.http import HttpRequest, HttpResponse

@@ -1,7 +1,5 @@
 """What a running example under load has counted, as Prometheus would read it, is what was done."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor

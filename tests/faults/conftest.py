@@ -1,7 +1,5 @@
 """Labs: servers that only the fault tests use, healed after each test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Processes of a project under test, driven over pipes: commands in, JSON lines out."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ What a test asks is the same for every backend: kill the listeners, count the co
 hint goes out, spoil an entry. How that is done is the lab's.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

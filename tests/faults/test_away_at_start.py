@@ -1,7 +1,5 @@
 """A process starts while its server is away: flags are unknown, at once, until it is back."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

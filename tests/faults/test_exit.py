@@ -1,7 +1,5 @@
 """A process ends while everything is at work: exit code 0, not a word on stderr, no hang."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.labs import Lab

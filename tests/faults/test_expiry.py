@@ -1,7 +1,5 @@
 """The end of a value's life reaches watchers in other processes, with or without hints."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.faults.driver import Worker

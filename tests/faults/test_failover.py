@@ -1,7 +1,5 @@
 """A replica takes over through Sentinel: other processes follow, and what their watchers miss is announced."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from pathlib import Path

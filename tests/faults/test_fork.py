@@ -1,7 +1,5 @@
 """A process forks while its backend and its hub are at work: both sides go on, and share no connection."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.labs import Lab

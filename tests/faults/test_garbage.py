@@ -1,7 +1,5 @@
 """Garbage where an entry should be, and on our channels: a clear error that names the ref, and a hub that lives on."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socketserver

@@ -1,7 +1,5 @@
 """The server is killed (-9) under load and comes back: nothing acknowledged is lost, nothing is applied twice."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The listener is killed, goes silent, or hints get lost on the way: every watcher ends on the truth all the same."""
 
-from __future__ import annotations
-
 from dref_django.streams.hub import FeedStatus
 from tests.faults.driver import PATIENCE, Worker
 from tests.faults.labs import TIMEOUT, Lab, ServerLab

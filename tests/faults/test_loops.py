@@ -1,7 +1,5 @@
 """Many event loops, `async_to_sync`, cancellation at any point: connections end with their loop, replies never mix."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -1,7 +1,5 @@
 """A request or its reply is lost on the way: applied once with the right answer, or a clear error. Never twice."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

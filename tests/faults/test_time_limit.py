@@ -3,8 +3,6 @@
 Each fault lasts until the operations have ended. `python -m benchmarks deadlines` shows how punctual they are.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 Calls are done one after the other; a load and a watch run on threads of their own until stopped or until the end.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Rows in one database, their refs on one backend."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The articles page of the demo: values of two processes on one page, sorted by the database."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

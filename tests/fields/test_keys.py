@@ -1,7 +1,5 @@
 """Primary keys of every kind: composite ones name refs, those that could not are refused by a check."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

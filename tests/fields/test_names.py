@@ -1,7 +1,5 @@
 """Names of the refs of rows, and back to the row."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

@@ -1,7 +1,5 @@
 """`with_refs`: the refs of a page of rows in one round trip, in both databases and on every backend."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Builds the data that a browser sends back from an unchanged form."""
 
-from __future__ import annotations
-
 from django import forms
 
 

@@ -20,8 +20,6 @@ one key at a time, mixed adds, writes and deletes are often that hard. Times tha
 concurrent. Clocks must agree: real time is taken from the history as it stands.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_right

@@ -3,8 +3,6 @@
 A corpus is a directory of logs with a `verdicts.tsv`: a log's name, a tab, `linearizable` or `not-linearizable`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -5,8 +5,6 @@ for recorded histories (comparable between the processes of one Linux host), lin
 An operation whose outcome is unknown has `returned=None`: it may take effect at any time after its call, or never.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

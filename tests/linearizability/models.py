@@ -4,8 +4,6 @@ A model tells the checker three things: the state at the start, whether an opera
 in a state (and which state follows), and what kind of effect it has. The kinds are what lets the search stay small.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable
 from enum import Enum

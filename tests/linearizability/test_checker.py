@@ -1,7 +1,5 @@
 """The checker is held to known verdicts, to brute force over every order, and to histories that are right by making."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """What concurrent clients were told has to fit one order of events: checked by the project's own checker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A client of the live protocol for tests, the way dref.js is one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A site that serves flags by OFREP, and a request for them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

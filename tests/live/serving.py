@@ -1,7 +1,5 @@
 """A real server with one worker, and a client that is lean enough for a thousand of them in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Processes that hold locks on one backend; each test has an empty namespace of its own."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """Processes that hold locks, seen from the test."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Finds faults in the recorded passages of processes through a lock."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Holders and waiters that freeze or die, as real processes."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

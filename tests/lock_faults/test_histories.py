@@ -1,7 +1,5 @@
 """What several processes recorded of their entries, judged by a checker that knows nothing of locks."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Servers that restart, connections that end or go silent, clocks that step."""
 
-from __future__ import annotations
-
 import pytest
 import redis
 

@@ -3,8 +3,6 @@
 Every lock that it is told of has a key and, while it is waited for, a thread of its own.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Locks on every backend, each test with an empty namespace of its own."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import secrets
 from collections.abc import Callable, Iterator

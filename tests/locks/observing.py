@@ -1,7 +1,5 @@
 """Looks at a lock's handles, and at whether it is free or awaited."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from dref_django import backends

@@ -1,7 +1,5 @@
 """The memory backend with a network between: replies take turns of the loop, and get lost when a test says so."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Async acquire and release, cancelled at every await point: free within the lease, and the handle still releases."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

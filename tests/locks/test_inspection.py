@@ -1,7 +1,5 @@
 """What operators see of locks, and breaking one."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

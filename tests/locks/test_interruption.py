@@ -1,7 +1,5 @@
 """Exceptions that strike anywhere: what Celery's, RQ's and Dramatiq's time limits do to a task that takes locks."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import queue

@@ -1,7 +1,5 @@
 """Answers that get lost on the way: commands on leases may be said again, and nobody is told a loss that was none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

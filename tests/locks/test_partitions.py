@@ -1,7 +1,5 @@
 """Partitions: every one owned, none by two, shares that are even, and what happens as members come, go, die, freeze."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator, Sequence

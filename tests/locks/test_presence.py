@@ -1,7 +1,5 @@
 """Presence: who is in a room over all processes, what a death leaves behind, and what it costs to sit still."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

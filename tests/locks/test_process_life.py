@@ -1,7 +1,5 @@
 """Locks over forks and at the end of the interpreter."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Semaphores and read/write locks: bounds, order, what a crash leaves, and both ways to call them."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import logging

@@ -1,7 +1,5 @@
 """The soak finds what it looks for."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A lock taken inside `atomic()` is released when the outermost open transaction ends, however it ends."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import unittest

@@ -1,7 +1,5 @@
 """What inspection shows of waiters, and of the locks that have several holders."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """`manage.py dref ...` in this process, on a backend of the test's own."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any, NamedTuple

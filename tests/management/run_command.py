@@ -1,7 +1,5 @@
 """Runs `manage.py dref run` in a real process."""
 
-from __future__ import annotations
-
 import json
 import os
 

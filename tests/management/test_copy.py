@@ -1,7 +1,5 @@
 """`dref copy`: all refs go to another backend, and changes on both sides are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

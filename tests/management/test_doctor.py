@@ -1,7 +1,5 @@
 """status and doctor, on healthy and on sick set-ups, and the exit codes of what cannot work."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Any
 

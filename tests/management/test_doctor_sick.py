@@ -1,7 +1,5 @@
 """`manage.py dref doctor` on servers and clusters that are sick: each illness is shown to it once, and it says so."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """locks, break and leader."""
 
-from __future__ import annotations
-
 import os
 import socket
 from concurrent.futures import ThreadPoolExecutor

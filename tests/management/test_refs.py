@@ -1,7 +1,5 @@
 """list, get, set, add and watch."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from typing import Any

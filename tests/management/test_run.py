@@ -1,7 +1,5 @@
 """`manage.py dref run`: processes, signals and leases are all real."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A fixture that enables metrics on a registry of the test's own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

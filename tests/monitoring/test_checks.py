@@ -1,7 +1,5 @@
 """`manage.py check`: what is wrong with the settings, and what to do."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 import sys

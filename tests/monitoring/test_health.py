@@ -1,7 +1,5 @@
 """READY, LATE, STALE and DOWN, with reasons for those who may know them."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import UTC, datetime

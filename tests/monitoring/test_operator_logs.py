@@ -1,7 +1,5 @@
 """What the log says at the moments an operator needs, and the fields that a log collector finds in it."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `make dist` has built: the wheel works in fresh environments, and its README has no dead link."""
 
-from __future__ import annotations
-
 import email
 import os
 import re

@@ -1,7 +1,5 @@
 """Lists the pages of the documentation, and what their examples import."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

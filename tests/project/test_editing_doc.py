@@ -1,7 +1,5 @@
 """The examples of the guide's pages on the admin run on the memory backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.examples import run_examples

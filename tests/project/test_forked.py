@@ -1,7 +1,5 @@
 """`tests.support.forked`: its processes behave as new interpreters do."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

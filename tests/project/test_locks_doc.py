@@ -1,7 +1,5 @@
 """The examples of the pages on locks run on the memory backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.examples import run_examples

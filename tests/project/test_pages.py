@@ -1,7 +1,5 @@
 """Every page of the documentation names modules, classes and commands that exist."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import shlex

@@ -1,7 +1,5 @@
 """The documented recipes for jobs do what they say on three hosts that do not start together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The examples of docs/guide/transactions.md run on the memory backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.examples import run_examples

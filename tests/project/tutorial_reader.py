@@ -1,7 +1,5 @@
 """A reader who follows the manual's steps in a terminal and in the admin."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

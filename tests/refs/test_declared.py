@@ -1,7 +1,5 @@
 """Refs that were declared and never set: they are known by name, have their default, and can be set the first time."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

@@ -1,7 +1,5 @@
 """`edit()`: the pessimistic form of an update."""
 
-from __future__ import annotations
-
 import pytest
 
 from dref_django import Conflict, DRef, InvalidValue, LockTimeout

@@ -1,7 +1,5 @@
 """Values that are gone by themselves."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Refs as Python objects: names, comparison, binding; and the calls that are refused inside a loop."""
 
-from __future__ import annotations
-
 import copy
 import gc
 import pickle

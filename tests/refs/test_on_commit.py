@@ -1,7 +1,5 @@
 """`ref.on_commit()`: changes that wait for the surrounding database transaction."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import nullcontext, suppress
 from typing import Any, assert_type

@@ -1,7 +1,5 @@
 """Refs on every backend: what each operation does and answers, from threads and from coroutines."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

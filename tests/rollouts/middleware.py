@@ -1,7 +1,5 @@
 """The middleware of a site with rollouts."""
 
-from __future__ import annotations
-
 MIDDLEWARE = [
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",

@@ -1,7 +1,5 @@
 """What the documentation says about rollouts runs."""
 
-from __future__ import annotations
-
 import re
 
 import psycopg

@@ -1,7 +1,5 @@
 """`Flag.roll_out()` and `Flag.on()` on every backend, beside processes that know nothing of rollouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from dref_django import DRef, Flag, InvalidValue, transaction

@@ -1,7 +1,5 @@
 """The rules alone: who gets a flag, without a backend, a request or a clock."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Starting a rollout does not break a call that worked before."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any

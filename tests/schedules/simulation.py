@@ -4,8 +4,6 @@ The decisions are those of `dref_django.schedules.rules`; simulated are the host
 host reads a state and writes another one later, so hosts race. Requests and replies are lost.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The examples of docs/reference/moving_to_schedules.md run, and so does each job that they schedule."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

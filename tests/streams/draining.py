@@ -1,7 +1,5 @@
 """Waits until the pending callbacks have run."""
 
-from __future__ import annotations
-
 import threading
 
 from dref_django.streams import callbacks

@@ -1,7 +1,5 @@
 """Reads what the hub has told a watcher."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dref_django import DRef

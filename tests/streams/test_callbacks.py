@@ -1,7 +1,5 @@
 """`on_change`: callbacks on a thread of their own, which may do anything, and whose failures stay their own."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import logging

@@ -1,7 +1,5 @@
 """The last value of each name arrives, and whatever was left out before it is marked as a gap."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """The hub during an outage or a failover: watchers learn what they have missed."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`peek` and `max_staleness`: this process's own copies, pushed to, never shared, never behind its own doings."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Change streams on every backend: a snapshot, then what follows, with no hole that is not announced."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

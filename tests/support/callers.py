@@ -1,7 +1,5 @@
 """One test for a method and its a-twin."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -7,8 +7,6 @@
 The program finds `say`, `orders` and everything of `dref_django`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Finds the pages and headings of the manual that a source file cites."""
 
-from __future__ import annotations
-
 import ast
 import io
 import re

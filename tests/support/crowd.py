@@ -4,8 +4,6 @@
 waits for "go", does it on all its threads at once, and ends. The settings come from the environment (see `Crowd`).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The Python examples of a page run, in order, in one namespace."""
 
-from __future__ import annotations
-
 import gc
 import re
 from collections.abc import Callable

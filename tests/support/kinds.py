@@ -1,7 +1,5 @@
 """The backends that tests run on, each on a key prefix of its own."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

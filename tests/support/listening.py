@@ -1,7 +1,5 @@
 """A feed of one backend that runs in the test's own loop, and what it says."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

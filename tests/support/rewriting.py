@@ -1,7 +1,5 @@
 """A proxy that rewrites what a server says."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The memory backend with a line to its listener that does what a test says: loses, holds back, doubles, breaks."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Collection, Sequence

@@ -1,7 +1,5 @@
 """`dref_django.testing`: isolation in every shape a test may have, and the clock."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

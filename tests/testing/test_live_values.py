@@ -1,7 +1,5 @@
 """A project's tests never change, nor see, the values of the server that its settings name."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

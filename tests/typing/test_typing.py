@@ -1,7 +1,5 @@
 """What type checkers say of a project that uses every public name: its own mistakes, all of them, and nothing else."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

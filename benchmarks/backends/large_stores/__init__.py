@@ -7,8 +7,6 @@ python -m benchmarks.backends.large_stores redis          # every operation on o
 python -m benchmarks.backends.large_stores redis locks    # those of one kind
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Final

@@ -1,7 +1,5 @@
 """Measures one backend, and prints every operation."""
 
-from __future__ import annotations
-
 import argparse
 import json
 

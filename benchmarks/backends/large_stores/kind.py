@@ -1,7 +1,5 @@
 """What the kinds share: a kind makes many things, and names the operations that could get slower beside them."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Limits, beside the counts of many other keys."""
 
-from __future__ import annotations
-
 from .kind import Calls, Kind, new_name
 
 

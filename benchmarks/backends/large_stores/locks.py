@@ -1,7 +1,5 @@
 """Locks and presence."""
 
-from __future__ import annotations
-
 import threading
 
 from .kind import LONG, Calls, Kind, new_name

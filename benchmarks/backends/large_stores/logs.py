@@ -1,7 +1,5 @@
 """Logs: one with many pages, and many that are declared."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from .kind import LONG, Calls, Kind, new_name

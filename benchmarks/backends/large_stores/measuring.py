@@ -1,7 +1,5 @@
 """Starts the servers of a backend, makes the things of each kind, and measures its operations."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

@@ -1,7 +1,5 @@
 """Refs: stored, declared, watched, buffered, and shown on pages."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any

@@ -1,7 +1,5 @@
 """Rows that have ref fields, and are fenced and tracked. They are in PostgreSQL, whatever the backend."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

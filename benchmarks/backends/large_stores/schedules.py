@@ -1,7 +1,5 @@
 """Schedules, without a scheduler and with one."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Time series. Their buckets are stored as refs are, so only what a process keeps could grow."""
 
-from __future__ import annotations
-
 from .kind import LONG, Calls, Kind
 
 

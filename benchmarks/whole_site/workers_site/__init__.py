@@ -1,7 +1,5 @@
 """The sites that `workers` measures. This module has their settings, and the package is their only app."""
 
-from __future__ import annotations
-
 import json
 import os
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Fills a site's servers with articles and flags."""
 
-from __future__ import annotations
-
 from io import StringIO
 
 from benchmarks.whole_site import articles

@@ -1,7 +1,5 @@
 """The article, whose counter is a column or a ref field."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.conf import settings

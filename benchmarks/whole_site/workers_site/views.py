@@ -1,7 +1,5 @@
 """The page of `workers`: it loads an article, counts the view, and shows the count and two flags."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The form of a flag: its state, and the rules of its rollout as text."""
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from django import forms

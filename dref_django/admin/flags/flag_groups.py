@@ -4,8 +4,6 @@ It posts the groups to add and to remove, never the whole list. So saving keeps 
 offer, and the form stays small with any number of groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Any, Final
 from urllib.parse import quote, unquote

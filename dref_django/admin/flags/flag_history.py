@@ -1,7 +1,5 @@
 """The rows of a flag's history in the admin, and what reverting each of them restores."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.utils.translation import gettext as _

@@ -1,7 +1,5 @@
 """A flag's state as the admin shows it: off, on for some visitors, or on."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

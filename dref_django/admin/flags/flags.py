@@ -1,7 +1,5 @@
 """The admin's pages of flags. Each flag has one control: off, on for some visitors, or on."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any

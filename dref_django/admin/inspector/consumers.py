@@ -1,7 +1,5 @@
 """The admin's page for one consumer of a log, with actions such as skipping or retrying an event."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

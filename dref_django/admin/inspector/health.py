@@ -1,7 +1,5 @@
 """The admin's health page: shows the same findings as `manage.py dref status` and the system checks."""
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from django.contrib import messages

@@ -1,7 +1,5 @@
 """The admin's page of limits: their rates, and the counts of one key."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse

@@ -1,7 +1,5 @@
 """The admin's pages of logs: their list, and the events and consumers of one."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

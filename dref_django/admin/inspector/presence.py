@@ -1,7 +1,5 @@
 """The admin's page of `Presence` rooms and their members."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, Final
 

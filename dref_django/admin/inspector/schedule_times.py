@@ -1,7 +1,5 @@
 """The admin's form for the times of a schedule. New times are saved only after their next runs were shown."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Final
 

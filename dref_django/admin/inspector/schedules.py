@@ -1,7 +1,5 @@
 """The admin's page of schedules: when each is due and how its runs ended; the buttons that change them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any, Final, NamedTuple

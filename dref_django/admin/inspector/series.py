@@ -1,7 +1,5 @@
 """The admin's pages of series: their list, and the chart of one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final

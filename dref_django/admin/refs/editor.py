@@ -1,7 +1,5 @@
 """Edits declared refs with the inputs of their types, and saves several of them in one step."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack

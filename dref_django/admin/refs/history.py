@@ -1,7 +1,5 @@
 """The recent changes of a ref as its page shows them: which field changed, from what to what."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ not parsed, so its value keeps any detail that the text lacks. If the stored val
 has changed it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Finds the refs that a class declares as settings, and the display labels of settings and flags."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from typing import Any

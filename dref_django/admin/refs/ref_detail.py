@@ -1,7 +1,5 @@
 """The admin's page of one ref or setting: its value, its history, and the forms that change, reset and delete it."""
 
-from __future__ import annotations
-
 import json
 from contextlib import AbstractContextManager, nullcontext
 from http import HTTPStatus

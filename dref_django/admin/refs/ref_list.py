@@ -1,7 +1,5 @@
 """The admin's list of refs."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.forms.utils import flatatt

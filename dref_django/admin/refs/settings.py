@@ -1,7 +1,5 @@
 """The admin's pages of settings. Each class that declares refs gets one form."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any
 

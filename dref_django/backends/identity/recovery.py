@@ -3,22 +3,17 @@
 Without the record, the second run would be a rollback: it would overwrite the restored values with those of the file.
 """
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dref_django.backends.contents import MARKERS
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Delete, Read, Reply, Write
 from dref_django.core.names import grouped
+lazy from dref_django.backends.base import Backend
 
 from .damage import DAMAGE
-
-if TYPE_CHECKING:
-    from dref_django.backends.base import Backend
-
-    from .comparison import Loss
+lazy from .comparison import Loss
 
 RECORD: Final = grouped("recovery.1", MARKERS)
 LIFE: Final = 86_400_000_000

@@ -7,8 +7,6 @@ All schemas of a database share its channels. So a payload begins with the origi
 stands for the schema. Programs in other languages may omit it.
 """
 
-from __future__ import annotations
-
 import binascii
 import hashlib
 from collections.abc import Callable, Iterable

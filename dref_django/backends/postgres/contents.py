@@ -1,11 +1,9 @@
 """Reads a snapshot of all entries, in a REPEATABLE READ transaction on a connection of its own. It locks no row."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import psycopg
 
@@ -14,9 +12,7 @@ from dref_django.core.commands import Command, Reply
 
 from .connections import Prepared, open_connection
 from .statements import Rows, requests
-
-if TYPE_CHECKING:
-    from .backend import PostgresBackend
+lazy from .backend import PostgresBackend
 
 BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 NO_IDLE_LIMIT: Final = "SET LOCAL idle_in_transaction_session_timeout = 0"

@@ -3,8 +3,6 @@
 Django opens a special connection (`NO_DB_ALIAS`) for that, so its signal `connection_created` gives notice in time.
 """
 
-from __future__ import annotations
-
 import time
 import weakref
 from typing import Final

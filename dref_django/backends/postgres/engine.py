@@ -4,8 +4,6 @@ So a token that an engine fetches, a password that has changed, and a receiver's
 too. Only the last step differs: where the engine calls `psycopg.connect`, it gets a connection with a deadline.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,8 +1,6 @@
 """Finds a `search_path` that leads to the tables of another site."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import psycopg
 from django.apps import apps
@@ -13,9 +11,7 @@ from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
 from .inspection import rows_of
-
-if TYPE_CHECKING:
-    from .backend import PostgresBackend
+lazy from .backend import PostgresBackend
 
 _OTHER_SCHEMA: Final = (
     "SELECT max(ours.relnamespace::regnamespace::text) FROM pg_class ours, pg_class migrations "

@@ -4,8 +4,6 @@ A proxy or a pooler in session mode does, a pooler in transaction mode does not.
 hold one lock, so it needs proof: only a client with a session of its own receives a notification while it is idle.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from typing import Final

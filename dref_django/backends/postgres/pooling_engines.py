@@ -3,8 +3,6 @@
 The requests that wait for us may hold all of such a pool's connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final

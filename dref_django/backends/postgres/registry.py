@@ -8,8 +8,6 @@ An increment that has found no watcher holds the gate, a shared advisory lock, u
 registers, waits up to 0.1 s for the gate, and then reads. An increment that takes nearly as long is always announced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

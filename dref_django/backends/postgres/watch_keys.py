@@ -4,8 +4,6 @@ A key is a checksum. It may stand for more than is watched, but never for less. 
 processes of different releases must compute the same ones.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import crc32
 from collections import Counter

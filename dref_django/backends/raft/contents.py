@@ -9,8 +9,6 @@ This needs only what the nodes of every release know, and no node keeps a second
 changes of step 2 in memory.
 """
 
-from __future__ import annotations
-
 import heapq
 import secrets
 import tempfile
@@ -19,7 +17,7 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 
 import msgpack
 
@@ -33,9 +31,7 @@ from dref_django.core.store.store import Event
 from dref_django.exceptions import Unavailable
 
 from .feeds import Subscriber
-
-if TYPE_CHECKING:
-    from .backend import RaftBackend
+lazy from .backend import RaftBackend
 
 TRIES: Final = 5
 """The most attempts at the scan. It restarts if it misses changes, as when the process that hosts the node ends."""

@@ -5,14 +5,12 @@ After changes were missed (a snapshot replaced entries, or the node had no leade
 hub re-reads all watched values.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dref_django.backends.base import Sink, hand_over
 from dref_django.core.commands import Wake
@@ -21,8 +19,7 @@ from dref_django.core.store.store import Event
 MAX_QUEUED: Final = 10_000
 """Maximum deliveries that wait for the background loop. Further ones are dropped, and a resync follows."""
 
-if TYPE_CHECKING:
-    from .client.attachment import Attachment
+lazy from .client.attachment import Attachment
 
 
 @dataclass(eq=False)

@@ -1,9 +1,6 @@
 """Finds Django's caches on the backend's server, and the sign that several sites use that server."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from django.conf import settings
 from django.core.checks import CheckMessage, Error
@@ -13,9 +10,7 @@ from dref_django.backends import settings as conf
 from dref_django.backends.base import Params
 
 from .options import Server, read_options
-
-if TYPE_CHECKING:
-    from .backend import RedisBackend
+lazy from .backend import RedisBackend
 
 
 def redis_caches() -> dict[str, Server]:

@@ -1,10 +1,8 @@
 """Finds the set-ups in which Redis loses values: a database shared with a cache, eviction, and no persistence."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004
 from redis.exceptions import RedisError
@@ -15,9 +13,7 @@ from dref_django.exceptions import DRefError
 
 from .caches import place, redis_caches
 from .exchanges import parse_info
-
-if TYPE_CHECKING:
-    from .backend import RedisBackend
+lazy from .backend import RedisBackend
 
 QUESTIONS: Final = ((b"INFO",), (b"CONFIG", b"GET", b"maxmemory-policy"), (b"CONFIG", b"GET", b"save"))
 _APPEND_ONLY: Final = (  # in this order, because a server that starts with `appendonly yes` ignores its snapshot

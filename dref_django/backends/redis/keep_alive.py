@@ -5,8 +5,6 @@ So the pools never use a connection that was idle for `IDLE_SECONDS`, and this m
 Where the pings cannot run, as in a frozen process, the next call opens a new connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ An entry is `{prefix:name}`, its lease `{prefix:name}!`, a name inside a group `
 hash tag of Redis Cluster: the text between them decides the slot.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache, partial

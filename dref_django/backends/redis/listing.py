@@ -10,8 +10,6 @@ direction in which its keys move. https://redis.io/docs/latest/operate/oss_and_s
 The entries of a large group are found by an index in its slot, if `group_index.lua` can prove that it is complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Any, Final, NamedTuple

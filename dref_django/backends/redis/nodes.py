@@ -5,8 +5,6 @@ are split by slot from then on. The slot map is used only once there is a second
 address that this host cannot reach, and a proxy that enforces slots has no map.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from redis.exceptions import AskError, ClusterDownError, MovedError, RedisError

@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/develop/reference/protocol-spec/
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 EOL: Final = b"\r\n"

@@ -7,20 +7,17 @@ must find its idempotency key, so it shares a write only if it stores one, and i
 key out of the entry's ring (`retry.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence
 from contextvars import Context
 from copy import copy
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dref_django.core.commands import CHANGES, MUTATIONS, Add, Append, Command, Scan, ScanLeases, Write
 
-if TYPE_CHECKING:
-    from .pools import LoopPool
+lazy from .pools import LoopPool
 
 LARGEST_WRITE: Final = 16 * 1024
 """Maximum bytes of a shared write. Redis reads that much at once, and runs it before it serves another connection."""

@@ -1,7 +1,5 @@
 """Finds out whether connections fail because only one side uses TLS. Their errors are a bare timeout or reset."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress

@@ -3,8 +3,6 @@
 No message here shows a part of the URL that may be a password.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The protocol that codecs implement."""
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 

@@ -3,8 +3,6 @@
 A typed tuple or set is stored as a plain array (a set's in a stable order), since the type says what it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 

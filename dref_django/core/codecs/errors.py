@@ -1,7 +1,5 @@
 """The errors of codecs: what cannot be stored or read, and its path inside the value."""
 
-from __future__ import annotations
-
 from dref_django.exceptions import InvalidValue
 
 MAX_DEPTH = 100

@@ -1,7 +1,5 @@
 """The JSON codec: for values that other programs read with nothing but a JSON parser."""
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any, Final, NoReturn

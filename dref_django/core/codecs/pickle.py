@@ -1,7 +1,5 @@
 """The pickle codec, used only by a project that asks for it by name."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Final
 

@@ -4,8 +4,6 @@ On reading, a missing field gets its default and an unknown field is ignored. So
 removed while old and new processes run side by side. An update keeps unknown fields.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import typing
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Closes the database connections of a thread of ours that ends. Django does that only for requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any

@@ -5,8 +5,6 @@ only on a `Waker`, so they also work if gevent patches the process after they we
 its counterpart in the standard library that this package uses.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -4,8 +4,6 @@ The generator yields what it needs (a request to the server, a wait) and gets th
 written once for sync and async callers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Any, TypeVar

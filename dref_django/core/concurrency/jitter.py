@@ -1,7 +1,5 @@
 """Random numbers for jitter. They differ in each forked process and ignore the project's `random.seed()`."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Runs a project's function in the background, and describes how it failed or where it hangs."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

@@ -1,7 +1,5 @@
 """A background thread that is started when there is work for it, and lasts as long as the process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

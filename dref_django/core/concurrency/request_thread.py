@@ -1,7 +1,5 @@
 """Lets blocking code that was called on an event loop, such as a tag in an async view, query the database."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import copy_context

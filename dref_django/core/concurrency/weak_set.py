@@ -1,7 +1,5 @@
 """A weak set that threads can share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary

@@ -9,8 +9,6 @@ So a handler that can run in the caller's transaction begins with `raise_if_fata
 Like Django's `save()`, we note the error that has broken a transaction in the connection's `rollback_exc`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final

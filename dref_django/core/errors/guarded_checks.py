@@ -1,7 +1,5 @@
 """Keeps an exception in the project's code from stopping a system check, and with it `migrate`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Words the error of an operation that makes several changes, and fails after the first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TypeVar

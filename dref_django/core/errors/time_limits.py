@@ -4,8 +4,6 @@ It is raised only once, so a task runs on if we catch its limit. Those of Dramat
 do not derive from `Exception`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 

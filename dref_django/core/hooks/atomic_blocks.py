@@ -1,7 +1,5 @@
 """Tells which `atomic()` blocks are open, apart from those of a `TestCase`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the original method for a wrapper that replaces it on one class, such as a project's model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 That signal does not say whether the migrations will be faked. A step runs only if its migration really does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias
 

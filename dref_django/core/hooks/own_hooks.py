@@ -5,8 +5,6 @@ Django's list is `connection.run_on_commit`. Its entries show by their types whi
 hooks if another one raises. Ours must neither swallow a task's time limit nor make Django drop the project's hooks.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import weakref

@@ -4,8 +4,6 @@ Django would not call our wrapper of a method that it has renamed. A row would t
 transaction committed without its lock, and nothing would report it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import django

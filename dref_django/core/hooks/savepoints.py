@@ -7,8 +7,6 @@ After `transaction.clean_savepoints()` in an open transaction, Django reuses the
 savepoint can then cancel the wrong hooks.
 """
 
-from __future__ import annotations
-
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 

@@ -1,7 +1,5 @@
 """Tells whether an exception would discard changes that the caller has made, but not stored yet."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Any, Final
 

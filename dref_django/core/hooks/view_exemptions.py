@@ -1,7 +1,5 @@
 """Exempts the views that programs call from a project's site-wide settings, which are meant for its pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps

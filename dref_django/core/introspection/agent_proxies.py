@@ -1,7 +1,5 @@
 """Finds the function behind a proxy of the library wrapt, with which monitoring agents trace calls."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 _PROXIES: Final = frozenset({"FunctionWrapper", "BoundFunctionWrapper"})

@@ -1,7 +1,5 @@
 """Searches the source of the installed apps' modules, such as each `logs.py`, without importing them."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

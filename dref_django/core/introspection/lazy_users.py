@@ -1,7 +1,5 @@
 """Inspects the lazy `request.user` without loading it, which is impossible on an event loop."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.utils.functional import LazyObject, empty

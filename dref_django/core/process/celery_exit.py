@@ -1,7 +1,5 @@
 """Runs the exit hooks in Celery's worker processes, which run no `atexit` hook."""
 
-from __future__ import annotations
-
 import sys
 
 

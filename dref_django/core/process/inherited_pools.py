@@ -4,8 +4,6 @@ A thread of ours may query the database while a server loads the application. A 
 the workers that inherit it would get each other's rows. Closing it in time is not enough: a fork can come in mid-query.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

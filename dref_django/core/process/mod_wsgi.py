@@ -1,7 +1,5 @@
 """Detects mod_wsgi's sub-interpreters, which may end without running `atexit` hooks."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 RQ's own hooks, a worker class or a job's callbacks, would have to be set by each project.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

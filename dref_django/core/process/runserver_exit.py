@@ -4,8 +4,6 @@ The reloader kills the process that serves: at once after SIGTERM, a quarter of 
 there is no handler for SIGTERM.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

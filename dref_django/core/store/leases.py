@@ -7,8 +7,6 @@ is over, and stays by repeating its Acquire.
 A released lease has the deadline 0, so that it is free even if the clock is set back.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 from dref_django.core.commands import (

@@ -13,8 +13,6 @@ The functions here are pure, and the Lua and SQL versions follow them. An entry 
 Triples of other periods stay until they end: during a deploy, two releases may use one name with different windows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple

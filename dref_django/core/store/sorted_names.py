@@ -1,7 +1,5 @@
 """A sorted list of names, and a dict that uses it. Inserts and prefix searches stay fast even with many names."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar

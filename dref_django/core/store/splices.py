@@ -4,8 +4,6 @@ The common prefix and suffix stay, and the bytes between them are replaced: chan
 the bytes of that field. This works for every codec, and each backend applies a splice natively.
 """
 
-from __future__ import annotations
-
 from dref_django.core.commands import Splice
 
 SPLICE_OVERHEAD = 16

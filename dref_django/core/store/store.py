@@ -12,8 +12,6 @@ The main rules:
 - An expired lease is free. The first waiter of its queue may take it.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice

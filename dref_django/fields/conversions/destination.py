@@ -1,7 +1,5 @@
 """Finds the refs that a migration copies a column to, under the names that they have at that step."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import Any, NamedTuple

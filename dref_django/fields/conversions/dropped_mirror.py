@@ -1,7 +1,5 @@
 """Saves values that only a mirrored column has, before `migrate` drops that column from a ref field that stays."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Inspects a column that a migration converts into a ref field."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -4,8 +4,6 @@ Its migration is not atomic. After an error in the middle, the column would be b
 applied, and every further attempt would fail.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management import CommandError

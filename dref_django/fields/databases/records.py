@@ -1,7 +1,5 @@
 """The JSON records that ref fields keep about themselves in the backend; docs/internals/format.md describes them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final

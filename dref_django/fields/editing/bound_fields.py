@@ -1,7 +1,5 @@
 """Renders the hidden input in which a form carries the value that it showed for a ref field."""
 
-from __future__ import annotations
-
 import re
 from copy import copy
 from functools import cache

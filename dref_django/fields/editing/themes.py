@@ -1,7 +1,5 @@
 """Gives a ref field's form input the widget that the admin, or its theme, uses for a similar normal field."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 That package loads and saves a version exactly as `loaddata` does a fixture, and has no hook to tell the two apart.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from functools import cache, wraps
 from typing import Any, Final

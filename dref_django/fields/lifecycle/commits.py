@@ -9,8 +9,6 @@ savepoint drops its batches. At the commit:
 Within `join_transaction()` (postgres) both are part of the transaction itself, and are sent at once.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Deletes the values of deleted rows after the commit, and leaves them on the instances that may still be used."""
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Detects that PostgreSQL may hide rows, so that `dref prune` does not treat them as deleted."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.apps import apps

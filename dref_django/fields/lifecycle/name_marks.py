@@ -3,8 +3,6 @@
 Every new row adds names, so each serving process fills this memory. A dict would take ten times as much.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

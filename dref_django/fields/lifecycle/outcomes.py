@@ -1,7 +1,5 @@
 """Tells afterwards whether the work of a database transaction was rolled back. Django has no hook for that."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Any
 

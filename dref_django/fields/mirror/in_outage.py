@@ -1,7 +1,5 @@
 """Decides whether a row shows its mirrored column during an outage, instead of this process's copy of the value."""
 
-from __future__ import annotations
-
 from dref_django.streams.hub import Hub
 
 

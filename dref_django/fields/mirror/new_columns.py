@@ -1,19 +1,15 @@
 """Prints a note after `migrate` has added a mirrored column to an existing table: the column is not filled yet."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import Any, TextIO
 
 from django.db import DEFAULT_DB_ALIAS, router
+lazy from django.apps import AppConfig
+lazy from django.db.migrations import Migration
 
 from dref_django.backends import settings as conf
 from dref_django.fields.registry import ref_fields
-
-if TYPE_CHECKING:
-    from django.apps import AppConfig
-    from django.db.migrations import Migration
 
 
 def after_migrate(

@@ -1,7 +1,5 @@
 """Looks for mirrored tables in a project's other databases, without letting one that hangs stop the flusher."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Logs a warning if a process changes a ref and then queries its mirrored column, while no flusher updates it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging

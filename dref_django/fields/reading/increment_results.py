@@ -3,8 +3,6 @@
 Only a row that a query has loaded alone keeps such a sum. It shows it for as long as a list shows what it has read.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from django.db import models

@@ -4,8 +4,6 @@ Ref fields are not in the state of migrations. So each of today's fields is trac
 rename its model, move it to another app, or rename its mirrored column, and through `RenameRefField`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias
 

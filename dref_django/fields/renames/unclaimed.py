@@ -4,8 +4,6 @@ Refs may have any name, and most are not declared. So a name counts only if it d
 of app, class and attribute, or only in its group, its backend, its key's type, or a second alias of its database.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import defaultdict

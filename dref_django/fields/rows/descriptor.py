@@ -1,8 +1,6 @@
 """The descriptor of a ref field on its model class, `Article.views`."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 from django.db import models, router
 
@@ -13,11 +11,9 @@ from dref_django.fields.lifecycle import copies
 from dref_django.fields.reading.row_values import ReadableRowRef
 from dref_django.fields.row_state import Staged
 from dref_django.fields.tenancy import tenants
+lazy from dref_django.fields.definitions import DRefField
 
 from . import handed_out, row_origin
-
-if TYPE_CHECKING:
-    from dref_django.fields.definitions import DRefField
 
 R_co = TypeVar("R_co", covariant=True)
 

@@ -1,9 +1,7 @@
 """Notices that a list or dict from `loaded` was changed in place. For a column, `save()` would write it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from django.db import models
@@ -14,9 +12,7 @@ from dref_django.fields import row_state
 from dref_django.fields.registry import ref_field
 from dref_django.fields.row_state import Edited, Staged
 from dref_django.refs.internal import run_flow
-
-if TYPE_CHECKING:
-    from dref_django.fields.definitions import DRefField
+lazy from dref_django.fields.definitions import DRefField
 
 MAX_VALUES: Final = 8
 """The most values that are remembered for one field of a row. Each use of `loaded` returns a new one."""

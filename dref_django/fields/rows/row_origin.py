@@ -12,13 +12,11 @@ The *origin* is the key and database under which the instance was last loaded or
 - `ref_deleted`: for each field whose stored value was deleted with the row, whether the instance knows that value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.db import connections, models
 
@@ -30,9 +28,7 @@ from dref_django.fields.lifecycle import outcomes
 from dref_django.fields.registry import ref_fields
 from dref_django.fields.row_state import Key, Staged, UnsavedRow
 from dref_django.fields.tenancy import tenants
-
-if TYPE_CHECKING:
-    from dref_django.fields.definitions import DRefField
+lazy from dref_django.fields.definitions import DRefField
 
 _is_asking: Final = ContextVar("dref_is_asking_for_namespace", default=False)
 """True while the project's namespace function runs. It may load rows itself."""

@@ -4,8 +4,6 @@ Other callers of `serialize()`, such as a public view or an audit log, get what 
 don't need the backend.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from functools import cache, wraps

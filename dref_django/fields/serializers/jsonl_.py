@@ -1,7 +1,5 @@
 """Django's `jsonl` format, with ref fields."""
 
-from __future__ import annotations
-
 from django.core.serializers.jsonl import Deserializer as Deserializer
 from django.core.serializers.jsonl import Serializer as _Serializer
 

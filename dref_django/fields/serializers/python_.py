@@ -1,7 +1,5 @@
 """Django's `python` format, with ref fields."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.serializers.python import Deserializer as Deserializer

@@ -1,7 +1,5 @@
 """Django's `xml` format, with ref fields."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

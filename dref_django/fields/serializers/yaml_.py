@@ -1,7 +1,5 @@
 """Django's `yaml` format, with ref fields."""
 
-from __future__ import annotations
-
 from django.core.serializers.pyyaml import Deserializer as Deserializer
 from django.core.serializers.pyyaml import Serializer as _Serializer
 

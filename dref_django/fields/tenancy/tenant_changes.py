@@ -1,7 +1,5 @@
 """Follows the tenants of django-tenants: a renamed one keeps its values, and a new one gets none of a former one."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from importlib import import_module

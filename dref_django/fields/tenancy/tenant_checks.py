@@ -1,7 +1,5 @@
 """The system checks of a project that uses django-tenants."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@ A name is the tenant's if its schema is a part of it. But customers often choose
 or "exports". So a name that is known to have another owner is left out, and one that may have one is never deleted.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 A site's `has_permission()` may demand more than `is_staff`, such as a second factor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ The same-origin policy does not apply to websockets, yet they carry the cookies.
 could watch refs with its visitor's permissions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from io import BytesIO
 from typing import Any, Final

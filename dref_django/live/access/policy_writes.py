@@ -5,8 +5,6 @@ policy may allow a vote because it has just recorded it. So the policy's writes 
 commit a write of the middleware. Only the default database is concerned, because the others have no such transaction.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager

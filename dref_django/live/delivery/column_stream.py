@@ -1,7 +1,5 @@
 """Streams the changes of one live column to a project's own code. The streams share their queries with live pages."""
 
-from __future__ import annotations
-
 import asyncio
 from copy import deepcopy
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """The Server-Sent Events response. It holds no database connection while it waits, and ends with its request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The logs that one page follows: asks the policy about them, and sends their events from the page's position."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping

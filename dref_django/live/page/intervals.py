@@ -1,7 +1,5 @@
 """Spreads the periodic work of pages that have connected together, as they do after a deploy."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Final

@@ -5,8 +5,6 @@ spelling is rendered and sent. Different parts of a value are not spellings of e
 of different filters, which only a tag can sign. So a template may show thousands of those.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple

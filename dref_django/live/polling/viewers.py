@@ -3,8 +3,6 @@
 Each join or leave changes that version. A member that expires does not, so a copy ends when the first can expire.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from django.utils.crypto import salted_hmac

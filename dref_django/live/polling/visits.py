@@ -6,8 +6,6 @@ reads nothing. So membership works alike for all transports, and outlasts a conn
 A page joins only when it asks for a pass, as the user of that request. A token names no member.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress

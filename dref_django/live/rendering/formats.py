@@ -3,8 +3,6 @@
 A change reaches all pages as the same JSON. Each element carries the formats that its own value can need.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo

@@ -1,7 +1,5 @@
 """Sends values that this process computes, such as a room's members or a chart's points, to pages like ref changes."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ An echo is a version that the refresh of a page has written (`refs/refresh_write
 version and its cause, which is the newest version that is not an echo.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 

@@ -5,8 +5,6 @@ Most websockets skip `MIDDLEWARE`, so that a page view passes it only once. It r
 attribute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from copy import copy

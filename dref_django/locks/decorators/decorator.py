@@ -1,7 +1,5 @@
 """Implements `@lock` as a decorator, including lock names that depend on the function's arguments."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import re
@@ -9,19 +7,17 @@ import string
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MethodType
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 from dref_django.core.concurrency.user_functions import finished_result, refuse_generator
 from dref_django.core.introspection.agent_proxies import behind_proxies
 from dref_django.core.introspection.decorator_order import refuse_if_registered
 from dref_django.core.introspection.signatures import signature_of
 from dref_django.exceptions import LockTimeout
+lazy from dref_django.locks.lock import Lock
 
 from . import method_decorator
 from .names import NameTemplate
-
-if TYPE_CHECKING:
-    from dref_django.locks.lock import Lock
 
 logger = logging.getLogger("dref_django")
 

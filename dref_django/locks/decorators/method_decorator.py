@@ -4,8 +4,6 @@ It first passes a dummy function. Then, for each call, it passes a partial of th
 signature of the unbound method for that partial, so it lists a `self` that the call lacks.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Makes the names of locks from rows and from templates such as "order:{order.pk}"."""
 
-from __future__ import annotations
-
 import string
 from collections.abc import Mapping, Sequence
 from types import SimpleNamespace

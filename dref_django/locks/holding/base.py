@@ -8,8 +8,6 @@ A task's time limit can raise an exception at any line. So each step catches `Ba
 taken to the renewal thread. docs/guide/locks.md explains how a lock can be lost.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -14,8 +14,6 @@ An open scope must not refer to its lock. If a limit strikes before `__exit__` c
 when the last reference to the lock is gone, and a cycle would delay that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -6,8 +6,6 @@ nobody in that cycle can go on. The one whose timeout would end first gives up n
 without this module, only earlier.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

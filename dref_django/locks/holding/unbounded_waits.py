@@ -5,12 +5,9 @@ transaction, the wait may be part of a deadlock with a row lock, which neither w
 logged.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading
-from typing import TYPE_CHECKING
 
 from dref_django.backends.base import Backend
 from dref_django.backends.flows import Flow
@@ -26,9 +23,7 @@ from dref_django.locks.scope import Key, surrounding_scopes
 
 from .deadlocks import Deadlock
 from .until_commit import current_kept_locks, rivals
-
-if TYPE_CHECKING:
-    from .base import BaseLock
+lazy from .base import BaseLock
 
 logger = logging.getLogger("dref_django")
 

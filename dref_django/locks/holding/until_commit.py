@@ -4,8 +4,6 @@ Later blocks of these transactions adopt a kept lock. Under `async_to_sync` seve
 server would let them wait until the commit, so they take turns here.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from asyncio import CancelledError

@@ -4,8 +4,6 @@ A shard that has failed gets one command at a time, after growing pauses, so an 
 commands wait. The other shards are not delayed by its pauses.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections import deque

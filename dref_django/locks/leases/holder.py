@@ -1,7 +1,5 @@
 """Describes the process and the code that take a lock. The backend stores this with the lease, as JSON."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import json

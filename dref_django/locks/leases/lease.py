@@ -7,8 +7,6 @@ at most 10 %. After that deadline the lease counts as lost. (The scheme of Gray 
 the local deadline as in River's leader election.)
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

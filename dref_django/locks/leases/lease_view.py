@@ -4,8 +4,6 @@ Most locks are one lease. A semaphore or read-write lock has a gate, the lease w
 name a lease for each permit or reader. The gate's holder is the first waiter, unless it is a writer without readers.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import fields, replace

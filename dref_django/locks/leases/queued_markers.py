@@ -3,20 +3,16 @@
 The renewal thread keeps each job's lock, so that nobody runs the job again, and releases it once the marker is written.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core.commands import Delete, Reply, Write
 from dref_django.core.concurrency.waker import Waker
+lazy from dref_django.locks.handle import LockHandle
 
 from .backlog import Backlog, Job
-
-if TYPE_CHECKING:
-    from dref_django.locks.handle import LockHandle
 
 logger = logging.getLogger("dref_django")
 

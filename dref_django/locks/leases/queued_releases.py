@@ -3,8 +3,6 @@
 A late release cannot free a newer lease: every acquisition has a new owner, and queues its releases only when it ends.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

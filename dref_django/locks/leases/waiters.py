@@ -4,8 +4,6 @@ So showing who waits costs no request, and leaves nothing behind when the wait e
 after it has found the lock taken. Backends and other releases treat it like any other id.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

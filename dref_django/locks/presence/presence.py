@@ -4,14 +4,14 @@
 `presence_visits.py` writes those of open pages. This module reads all of them.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy from django.db.models import Model
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -30,9 +30,6 @@ from dref_django.streams.watchers import PollResult, Watcher
 
 from . import presence_publisher, presence_requests
 from .presence_publisher import Info, delete_entries, live_sessions, prefix_of, publisher_of, session_of, sessions_of
-
-if TYPE_CHECKING:
-    from django.db.models import Model
 
 __all__ = ["Presence", "PresenceChange", "PresenceStream"]
 

@@ -10,8 +10,6 @@ write are included in the next write. Each write also renews the entry "<name> ~
 by its version that the members are still the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import json

@@ -4,8 +4,6 @@ A thread that the request starts is not part of it, because it has a context of 
 context, so a task that outlives the response keeps its members until it ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

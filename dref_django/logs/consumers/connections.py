@@ -1,7 +1,5 @@
 """Keeps a handler's database connections open while events wait: connecting costs several times as much as an event."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from contextvars import Context, copy_context

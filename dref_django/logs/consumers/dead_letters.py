@@ -4,8 +4,6 @@ An event is appended there first. It counts as dead-lettered only when one write
 lists its entry. So whichever step fails, or loses a race, the event is neither lost nor handled twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

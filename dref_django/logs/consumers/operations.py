@@ -5,8 +5,6 @@ Each takes the log and the consumer's `name`. A running consumer notices a chang
 They raise LookupError for an unknown consumer, and ValueError if the change isn't possible.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lists the logs that have consumers, so the health check finds a renamed log's consumers without reading all logs."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Runs consumers in a project's tests: `consume(bill)` handles the pending events, in the caller's thread."""
 
-from __future__ import annotations
-
 import inspect
 import secrets
 from collections.abc import Awaitable, Callable

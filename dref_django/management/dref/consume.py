@@ -1,7 +1,5 @@
 """`manage.py dref consume` runs the consumers of logs."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`manage.py dref consumers` shows the progress of log consumers, and has actions for those that are stuck."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

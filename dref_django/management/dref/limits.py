@@ -1,7 +1,5 @@
 """`manage.py dref limits` lists the limits, and shows or resets the counts of one key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser

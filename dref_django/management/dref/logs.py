@@ -1,7 +1,5 @@
 """`manage.py dref logs` lists the logs; `dref log NAME` prints, follows, appends to and clears one."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

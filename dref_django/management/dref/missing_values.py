@@ -1,7 +1,5 @@
 """Lets `dref doctor` notice rows that have arrived without the values of their ref fields, as from a dump."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`manage.py dref list`, `get`, `set`, `add`, `delete` and `watch`: shows refs, and changes them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The self-test that `manage.py dref doctor` runs after the system checks. It leaves nothing behind."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

@@ -1,7 +1,5 @@
 """`manage.py dref series` lists the series, or prints the points of one."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser

@@ -1,7 +1,5 @@
 """`manage.py dref tenant` copies a tenant's values to its clone, or deletes those of a former tenant."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser

@@ -1,7 +1,5 @@
 """Tests `Append`, the command behind logs. Skipped for a backend that does not say that it `supports` it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

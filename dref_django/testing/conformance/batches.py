@@ -1,7 +1,5 @@
 """Tests that batches are atomic and store their idempotency keys."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

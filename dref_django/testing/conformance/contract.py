@@ -1,7 +1,5 @@
 """The shared fixtures of the suite: sync and async clients, a listener, and unique names."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import secrets

@@ -1,7 +1,5 @@
 """Tests each command that reads, writes, increments or deletes one entry, with its replies and its failures."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests notifications: a subscription works once it returns, no change is left out, and waiters are woken."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

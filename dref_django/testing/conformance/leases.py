@@ -1,7 +1,5 @@
 """Tests leases: holders, the order of waiters, and unique fencing tokens."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from dref_django.backends import Backend

@@ -1,7 +1,5 @@
 """Records the notifications that a backend delivers, so that tests can wait for them."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence

@@ -1,7 +1,5 @@
 """Tests unusual names, and the scans that list names by prefix, page by page."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

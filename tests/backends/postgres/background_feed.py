@@ -1,7 +1,5 @@
 """Runs a backend's feed on the background loop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """A PostgreSQL backend with a key prefix of its own, closed at the end."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

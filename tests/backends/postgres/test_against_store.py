@@ -1,7 +1,5 @@
 """Every reply, number and event is the store's, command by command, with the clock as an argument."""
 
-from __future__ import annotations
-
 import random
 import secrets
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """What no caller waits for: old rows and idle connections go away by themselves."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

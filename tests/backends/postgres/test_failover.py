@@ -1,7 +1,5 @@
 """A fail-over by name: whoever is still connected to the old primary, which only reads by now, follows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import psycopg

@@ -1,7 +1,5 @@
 """The listener: what it hears, what it costs on the wire, and how it comes back."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

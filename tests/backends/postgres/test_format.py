@@ -1,7 +1,5 @@
 """docs/internals/format.md is all that another language needs: plain psycopg and msgpack read and write by it."""
 
-from __future__ import annotations
-
 import binascii
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Connections end before Django creates, clones or drops a database, and none comes back before it is done."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

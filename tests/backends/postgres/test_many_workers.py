@@ -1,7 +1,5 @@
 """Forty workers on a server that allows a hundred connections: a burst in each leaves room for Django's own queries."""
 
-from __future__ import annotations
-
 import pytest
 
 from dref_django.backends.base import Params

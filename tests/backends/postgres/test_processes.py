@@ -1,7 +1,5 @@
 """Forks, loops and the end of a process: whose connection is whose, and how many there are."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

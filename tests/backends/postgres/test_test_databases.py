@@ -1,7 +1,5 @@
 """Django's test databases: independent of TestCase, followed when renamed, out of the way when they are dropped."""
 
-from __future__ import annotations
-
 import secrets
 from io import StringIO
 

@@ -1,7 +1,5 @@
 """Time limits of task queues raise an exception at any bytecode: a lock that another process holds stays its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from dref_django import backends, lock

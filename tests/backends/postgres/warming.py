@@ -1,7 +1,5 @@
 """Opens a backend's connection before a test disturbs it."""
 
-from __future__ import annotations
-
 from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.commands import Add
 from tests.support.patience import PATIENCE

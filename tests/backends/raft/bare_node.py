@@ -3,8 +3,6 @@
 It takes a snapshot every moment, so that what is done to it meets one now and then.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

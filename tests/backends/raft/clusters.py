@@ -1,7 +1,5 @@
 """Clusters of real processes on 127.0.0.1, each a worker of the fault tests with a node of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Clients that go on whatever happens to the nodes, and record what they were told: for the outside checkers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import secrets

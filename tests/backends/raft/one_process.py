@@ -1,7 +1,5 @@
 """Clusters whose nodes all live in this process: quick to start, and the tests can reach into them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Self
 

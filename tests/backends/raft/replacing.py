@@ -7,8 +7,6 @@ it only waits until a new host is ready. In the end the clients' history must be
 at a time.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -83,7 +83,7 @@ class Relay:
         self._writers: list[asyncio.StreamWriter] = []
         self._onward: asyncio.StreamWriter
 
-    async def __aenter__(self) -> "Relay":
+    async def __aenter__(self) -> Relay:
         self._server = await asyncio.start_server(self._forward, "127.0.0.1", 0)
         self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
         return self

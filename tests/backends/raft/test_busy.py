@@ -3,8 +3,6 @@
 The followers' clocks run on the processor time that the leader gets, so other work on the machine does not count.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack, closing
 from pathlib import Path

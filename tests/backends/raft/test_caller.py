@@ -1,7 +1,5 @@
 """The client in a process: what it asks, how often, and how it tells the outcome; against a node that is scripted."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

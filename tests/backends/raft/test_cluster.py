@@ -1,8 +1,6 @@
 """Three processes, three nodes, seen by these processes themselves: what was acknowledged stays, nothing is applied
 twice, whoever dies or freezes. `test_crashes.py` has the same seen from outside, over and over again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Nodes that are killed and frozen under load: what clients were told is linearizable, and locks have one holder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Nodes that are cut from each other, both ways or one, under load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """Hosts come and go as containers do, and the cluster needs no operator."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

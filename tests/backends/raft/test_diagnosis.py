@@ -1,7 +1,5 @@
 """`dref cluster`, status, doctor, health and checks: without a leader, near a lost majority, and on a new host."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What a process held that died without a word: free at once where its death is certain, kept where it is not."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

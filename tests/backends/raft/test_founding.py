@@ -1,7 +1,5 @@
 """How an empty node begins: decisions, without a network."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """One node a machine, many processes: who hosts, who is a client, and what happens when the host ends."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Strangers, fuzzers and wrong keys at the ports of a running cluster: it serves on, under the same leader."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import resource

@@ -1,7 +1,5 @@
 """Which of two clusters or twins may serve: decisions, without a network."""
 
-from __future__ import annotations
-
 import pytest
 
 from dref_django.backends.raft.cluster.identity import Kinship, NodeIdentity, Peer

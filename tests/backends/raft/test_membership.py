@@ -1,7 +1,5 @@
 """Which change of members comes next: decisions, without a network. The leader is "a"."""
 
-from __future__ import annotations
-
 from dref_django.backends.raft.cluster.membership import MAX_AWAY, MembershipRules, Situation
 from dref_django.backends.raft.core.messages import AddLearner, Demote, Members, Promote, Remove
 from dref_django.backends.raft.core.ready import PeerStatus, RaftStatus, Role

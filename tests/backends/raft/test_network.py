@@ -1,7 +1,5 @@
 """How nodes without a state find and hear each other, over real connections."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

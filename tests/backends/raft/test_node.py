@@ -1,7 +1,5 @@
 """What a node announces to its subscribers and to other nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

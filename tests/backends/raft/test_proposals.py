@@ -1,7 +1,5 @@
 """Requests that wait together share an entry of the log."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Questions survive the way to a node, and nothing else is taken for one."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

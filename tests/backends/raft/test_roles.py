@@ -1,7 +1,5 @@
 """Who votes: ROLE "voter" has priority, and those with "auto" make room."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What is too large is refused at once, or goes in several pieces; nobody else notices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

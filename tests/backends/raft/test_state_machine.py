@@ -1,7 +1,5 @@
 """The replicated state machine: the same entries make the same state, a retry changes nothing, a snapshot is it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgpack

@@ -1,7 +1,5 @@
 """Nodes with foreign or copied data, and folders that go away: real nodes, all in this process."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

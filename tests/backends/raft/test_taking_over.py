@@ -1,7 +1,5 @@
 """`dref node` takes the node over from the process that hosts it, and keeps it."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

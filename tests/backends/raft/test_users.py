@@ -1,7 +1,5 @@
 """A job of root beside the workers of another user. Without root there is one user, so fewer things can go wrong."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

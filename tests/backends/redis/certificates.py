@@ -1,7 +1,5 @@
 """The folder of the certificates for Redis behind TLS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

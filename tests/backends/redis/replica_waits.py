@@ -1,7 +1,5 @@
 """Shortens the wait for replicas."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from dref_django.backends.redis import operations

@@ -1,7 +1,5 @@
 """Runs a Sentinel, and makes backends that find their primary through it."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Redis Cluster: slots, groups, moved slots, lost nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Iterator

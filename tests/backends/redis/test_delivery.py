@@ -1,7 +1,5 @@
 """Lost connections, refusing servers: a change is made once or not at all, and the caller learns which."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from urllib.parse import urlsplit

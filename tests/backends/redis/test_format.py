@@ -1,7 +1,5 @@
 """docs/internals/format.md, section Redis, with nothing but a plain client and plain msgpack."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Names become keys that no two names share."""
 
-from __future__ import annotations
-
 import re
 
 from hypothesis import given

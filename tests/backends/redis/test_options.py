@@ -1,7 +1,5 @@
 """Where the connection comes from, and what the checks say about it."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Which node has which slot, as a cluster's nodes tell it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

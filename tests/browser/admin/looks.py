@@ -1,7 +1,5 @@
 """Checks an admin page's accessibility and layout, and takes its picture."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The demo's admin through the eyes of its users."""
 
-from __future__ import annotations
-
 import json
 import re
 import urllib.request

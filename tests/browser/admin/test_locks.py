@@ -1,7 +1,5 @@
 """Locks, elections, presence, and who may see and do what in the demo's admin, on each backend."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """The admin's pages before axe-core and the camera: light, dark, and on a phone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

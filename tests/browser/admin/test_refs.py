@@ -1,7 +1,5 @@
 """Refs in the demo's admin, in a real browser, on each backend."""
 
-from __future__ import annotations
-
 import re
 
 from example_project.demo import Demo, Visitor

@@ -1,7 +1,5 @@
 """Pairs of a supported type and a sample value."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Annotated, Any, Literal

@@ -1,7 +1,5 @@
 """The types that the tests of typed values store, of every kind, and a schema of a ref for them."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 from datetime import date

@@ -1,7 +1,5 @@
 """Codecs: exact round trips, the same bytes every time, and refusals that name the place."""
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What a default says of the type, and which values readers may share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """What is refused, with the ref's name and the path: wrong values, wrong data, annotations, sizes."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass

@@ -1,7 +1,5 @@
 """Processes of two releases, with different fields, read and update the same values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any

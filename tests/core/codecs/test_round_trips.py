@@ -1,7 +1,5 @@
 """A typed value comes back with its type; integers are stored as such."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the bytes look like: a stable order, numbers, codecs of others."""
 
-from __future__ import annotations
-
 import math
 from datetime import date, datetime, timedelta
 from typing import Any, Literal

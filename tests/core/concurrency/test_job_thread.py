@@ -1,7 +1,5 @@
 """The system gives no thread for a moment, as in a container at its limit: nothing is lost or stays broken."""
 
-from __future__ import annotations
-
 from dref_django.backends.base import Backend
 from tests.support.children import Child
 

@@ -1,7 +1,5 @@
 """A function whose call does not run its body is refused, wherever it would be skipped or run unprotected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

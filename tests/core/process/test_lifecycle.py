@@ -1,7 +1,5 @@
 """The register of what happens at a fork, at exit and when a backend is discarded."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """As django-tenants' getting-started page has them."""
 
-from __future__ import annotations
-
 from django.db import models
 from django_tenants.models import DomainMixin, TenantMixin
 

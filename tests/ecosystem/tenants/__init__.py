@@ -1,7 +1,5 @@
 """A project with django-tenants: one schema per customer, each with its own rows and refs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import connections, models

@@ -1,7 +1,5 @@
 """Rows of one tenant."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from dref_django.fields import DRefCounterField

@@ -1,7 +1,5 @@
 """compose.yaml on a container engine: a project of its own, its replicas, and what is done to them."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

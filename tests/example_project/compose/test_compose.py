@@ -1,7 +1,5 @@
 """The recipe on a real container engine. Most tests follow each other on one cluster, in any order."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What compose.yaml, Dockerfile and .dockerignore say, as far as the tests ask."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

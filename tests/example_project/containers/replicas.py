@@ -1,8 +1,6 @@
 """Replicas of the example project without containers: what compose.yaml and Dockerfile say is run by processes, each
 with an address of this machine's loopback for its node, found through one name that means all these addresses."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """compose.yaml and Dockerfile name what there is: no container engine says so when they do not."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import re
 from urllib.parse import urlsplit

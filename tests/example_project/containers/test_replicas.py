@@ -1,7 +1,5 @@
 """The recipe's replicas, as processes behind one name: they are one cluster, and stay one when they come and go."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An ordinary column becomes a ref field, and a ref field a column, without a lost change."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 from unittest.mock import patch

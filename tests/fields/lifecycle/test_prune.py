@@ -1,7 +1,5 @@
 """`manage.py dref prune`: refs whose row is gone are found, and no others."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

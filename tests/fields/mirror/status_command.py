@@ -1,7 +1,5 @@
 """Runs `manage.py dref mirror --status`, and reads its output."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.fields.mirror.databases import ON_SERVER

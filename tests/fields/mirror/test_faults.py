@@ -1,7 +1,5 @@
 """Flushers are killed at any moment, or frozen in the midst of a flush: no column goes back, and none stays behind."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

@@ -1,7 +1,5 @@
 """`start_mirrors()` in a `wsgi.py` that is loaded before the workers are forked, as `gunicorn --preload` does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

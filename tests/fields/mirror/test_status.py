@@ -1,7 +1,5 @@
 """`manage.py dref mirror --status`: who keeps the mirrored columns up to date, and which rows are behind."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Models with ref fields, of every kind that Django has."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A thousand real websockets on one server process, and clients that abuse it, while the others are served on."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import statistics

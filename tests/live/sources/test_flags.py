@@ -1,7 +1,5 @@
 """Flags that are being rolled out, on live pages: each page sees what they are for its own visitor."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

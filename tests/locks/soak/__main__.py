@@ -4,8 +4,6 @@ python -m tests.locks.soak --seconds 600                 on each backend in turn
 python -m tests.locks.soak --kind redis --seed 17        the same faults again, on one of them
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

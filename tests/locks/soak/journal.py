@@ -1,7 +1,5 @@
 """What the workers write down, and what must be true of it."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter as Tally

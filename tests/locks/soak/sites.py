@@ -1,7 +1,5 @@
 """What the soak runs on: a server of each kind, with a replica that takes over, and the faults that it can have."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

@@ -1,7 +1,5 @@
 """One process of the soak: three threads run tasks, each of which ends by a time limit that strikes at any bytecode."""
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import math

@@ -1,7 +1,5 @@
 """Who is outside of a transaction, and what goes to the backend."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar

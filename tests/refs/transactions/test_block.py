@@ -1,7 +1,5 @@
 """`with transaction()`: several refs in one atomic step, on every backend."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """What was read inside a transaction has to stand at its end."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`@transaction` runs a function again after a conflict; blocks and functions inside others."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any

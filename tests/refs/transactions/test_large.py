@@ -1,7 +1,5 @@
 """A transaction that reads many refs has a linear cost, and lets nothing out that came from inconsistent values."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

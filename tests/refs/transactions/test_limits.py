@@ -1,7 +1,5 @@
 """What cannot be part of a transaction, slots of a cluster, replies that are lost."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

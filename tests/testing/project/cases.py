@@ -1,7 +1,5 @@
 """What projects write, in the three usual forms."""
 
-from __future__ import annotations
-
 import pytest
 from django.test import SimpleTestCase, TestCase
 

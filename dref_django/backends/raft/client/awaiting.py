@@ -4,8 +4,6 @@
 of a write when many are under way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Starts the nodes of a serving process before it uses a ref, because the other hosts need their votes."""
 
-from __future__ import annotations
-
 import logging
 
 from dref_django import backends

@@ -1,7 +1,5 @@
 """Finds the addresses of the other nodes, from settings and DNS, and this node's own."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Iterable

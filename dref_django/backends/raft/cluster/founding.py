@@ -10,8 +10,6 @@ Nobody founds while an address has not answered: the cluster may be there, stopp
 exceptions, such as spare hosts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 from typing import NamedTuple

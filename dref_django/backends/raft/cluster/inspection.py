@@ -1,13 +1,11 @@
 """Gets each node's status by asking it, or from its folder if it is stopped. Needs no leader, and creates no data."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgpack
 
@@ -22,13 +20,11 @@ from dref_django.backends.raft.transport import TransportError, dial
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.threads import native_selector, start_native_thread
 from dref_django.exceptions import Unavailable
+lazy from dref_django.backends.raft.backend import RaftBackend
+lazy from dref_django.backends.raft.client.attachment import Attachment
 
 from .discovery import find_places
 from .network import CLIENT
-
-if TYPE_CHECKING:
-    from dref_django.backends.raft.backend import RaftBackend
-    from dref_django.backends.raft.client.attachment import Attachment
 
 NodeStatus: TypeAlias = dict[str, Any]
 """The dict that `Node.status` returns. One that was read from a stopped node's folder lacks some keys."""

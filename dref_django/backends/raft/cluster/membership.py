@@ -12,8 +12,6 @@ No change risks an acknowledged write. Each adds or takes away one vote, and is 
 voters, who then have all earlier entries too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

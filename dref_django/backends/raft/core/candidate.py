@@ -1,16 +1,12 @@
 """The candidate role: asks first whether the node would be elected (pre-vote, section 9.6), then for real votes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .membership import quorum
 from .messages import AppendEntries, Heartbeat, Message, PreVote, PreVoteReply, SnapshotChunk, Vote, VoteReply
 from .ready import Role
-
-if TYPE_CHECKING:
-    from .replica import Replica
+lazy from .replica import Replica
 
 
 class CandidateRole:

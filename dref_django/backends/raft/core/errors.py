@@ -1,7 +1,5 @@
 """The core's exceptions. Messages from peers never cause one: they are answered or dropped."""
 
-from __future__ import annotations
-
 
 class RaftError(Exception):
     """The consensus core has rejected a request, and the message says why. Nothing has changed."""

@@ -1,9 +1,7 @@
 """The follower role: receives the log from a leader. Learners and nodes without a cluster have this role too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .messages import (
     AppendEntries,
@@ -17,9 +15,7 @@ from .messages import (
     TimeoutNow,
 )
 from .ready import Role
-
-if TYPE_CHECKING:
-    from .replica import Replica
+lazy from .replica import Replica
 
 
 class FollowerRole:

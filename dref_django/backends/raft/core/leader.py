@@ -1,10 +1,8 @@
 """The leader: replicates its log, commits what a quorum has on disk, confirms reads, changes members, hands over."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .errors import NotLeader, RaftError
 from .membership import changed, quorum, reached_by_quorum
@@ -21,9 +19,7 @@ from .messages import (
 )
 from .progress import Progress, ReplicationState
 from .ready import PeerStatus, Role
-
-if TYPE_CHECKING:
-    from .replica import Replica
+lazy from .replica import Replica
 
 REMOVED_TIMEOUTS = 4
 """The number of election timeouts for which a removed node is still sent the log, so that it learns of its removal."""

@@ -1,7 +1,5 @@
 """The log since the snapshot, in memory, and how much of it is on disk, committed and applied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from .messages import LogEntry, Snapshot

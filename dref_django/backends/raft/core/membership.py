@@ -4,8 +4,6 @@ A membership change takes effect when its entry is appended, committed or not (s
 Truncating the entry reverts the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .errors import RaftError

@@ -7,8 +7,6 @@ Every message begins with `sender`, `to` and `term`. The term is the sender's, w
 PreVoteReply that grants it carry the term that the candidate *would* campaign in, and change no node's term.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import TypeAlias

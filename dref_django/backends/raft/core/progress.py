@@ -1,16 +1,11 @@
 """One follower as its leader sees it: how far the two logs are known to agree, and what it is sent next."""
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from .log import ENTRY_OVERHEAD
 from .messages import AppendEntries, AppendEntriesReply, Heartbeat, LogEntry, Snapshot, SnapshotChunk, SnapshotReply
-
-if TYPE_CHECKING:
-    from .replica import Replica
+lazy from .replica import Replica
 
 
 class ReplicationState(Enum):

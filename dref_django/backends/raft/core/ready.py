@@ -1,7 +1,5 @@
 """The types that the core and its driver exchange: settings, the work of one turn, and the node's status."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

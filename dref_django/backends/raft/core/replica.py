@@ -1,7 +1,5 @@
 """State and messages that all roles share: term, vote, log, members, and the changes of role."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from .candidate import CandidateRole

@@ -1,7 +1,5 @@
 """The tables of a node's file. Each row carries a checksum, so that changed rows are found."""
 
-from __future__ import annotations
-
 import io
 import sqlite3
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ File locks do not cross such a share, so a node may be running on the other side
 would restart the write-ahead log, and lose what that node writes next. Do not work around the refusal.
 """
 
-from __future__ import annotations
-
 import errno
 import secrets
 import shlex

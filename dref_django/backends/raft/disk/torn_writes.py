@@ -11,8 +11,6 @@ transaction writes a page once. Damage within the very last transaction cannot b
 The format: https://www.sqlite.org/fileformat2.html#the_write_ahead_log
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array

@@ -4,8 +4,6 @@ On Linux, that clock counts from the boot, and setting the time does not move it
 lease for longer, but a wrong "yes" could end the lease of a live one. So every doubt is a "no".
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -4,8 +4,6 @@ Any user and any web page can connect to that port, and in development SECRET_KE
 random key beside the port's number into the data directory, and both ends of a connection prove that they know it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

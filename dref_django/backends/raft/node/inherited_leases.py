@@ -12,8 +12,6 @@ This uses only entries that every release applies in the same way: a new rule fo
 cluster, after which no host could go back to the previous release.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

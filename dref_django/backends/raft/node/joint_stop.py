@@ -6,8 +6,6 @@ nodes that stop together, at least one learns of the other.
     [number, STOPPING, is in use]  ->  [number, DONE, [is stopping, is in use]]
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

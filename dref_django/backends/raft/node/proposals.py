@@ -3,8 +3,6 @@
 An entry has the same overhead on the wire, on disk and in each node's memory whether it holds one request or many.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ The core confirms that this node still leads (ReadIndex); then the state machine
 cluster's only voter needs no confirmation, because no other node can be elected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias

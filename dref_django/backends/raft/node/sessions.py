@@ -8,8 +8,6 @@ unused for `SESSION_TTL` expires through a log entry, and so at the same index o
 A session also records the owners of its leases, which are released when it is closed because its process has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -21,8 +21,6 @@ diverge: `apply` raises `CannotApply`, and the node stops. The leader checks eac
 Reads do not go through the log: see `query`.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum

@@ -3,8 +3,6 @@
 Begin with `channel.py`, one connection. `handshake.py` and `frames.py` are its protocol, without I/O.
 """
 
-from __future__ import annotations
-
 from .channel import Channel
 from .dialer import dial
 from .frames import TransportError

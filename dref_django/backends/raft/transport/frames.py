@@ -8,8 +8,6 @@ code is keyed BLAKE2b over the frame's sequence number and body. Both sides coun
 Verification fails if a frame is replayed, dropped, reordered or reflected. Nothing here does I/O.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from hashlib import blake2b

@@ -5,8 +5,6 @@ pidfd signals when this process ends, even if the pid is reused. Its end is not 
 namespace, or before Linux 6.5 on a Python that was built without `os.pidfd_open`, as conda-forge's is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ Each lookup runs on its own thread. Not asyncio's executor: an exiting process w
 long the name server takes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Arguments that several subcommands share."""
 
-from __future__ import annotations
-
 import argparse
 import getpass
 import sys

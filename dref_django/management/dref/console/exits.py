@@ -1,7 +1,5 @@
 """Exit codes of `manage.py dref`. Codes 69 to 76 are in the range of BSD's sysexits.h, which few commands use."""
 
-from __future__ import annotations
-
 from typing import Final
 
 OK: Final = 0

@@ -1,7 +1,5 @@
 """Parses the name and prefix arguments of subcommands, and explains names that may be mistyped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from difflib import get_close_matches
 from typing import Any, Final

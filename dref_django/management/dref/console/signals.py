@@ -1,7 +1,5 @@
 """Signal handling for the subcommands that run until they are stopped."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence

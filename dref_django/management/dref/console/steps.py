@@ -1,7 +1,5 @@
 """The base class of subcommands that can fail after a part of their work."""
 
-from __future__ import annotations
-
 from django.core.management.base import BaseCommand
 
 

@@ -1,7 +1,5 @@
 """Escapes control characters in the output of subcommands, and reports progress when there is no output for long."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

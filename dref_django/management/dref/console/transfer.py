@@ -1,7 +1,5 @@
 """What `backup`, `restore` and `copy` share: progress, warnings, exit codes, and an orderly end on SIGTERM."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable

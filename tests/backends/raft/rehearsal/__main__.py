@@ -5,8 +5,6 @@ python -m tests.backends.raft.rehearsal --seed 17           one again
 python -m tests.backends.raft.rehearsal --deploy --seed 17  one again of those in which machines change their release
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

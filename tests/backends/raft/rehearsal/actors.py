@@ -1,7 +1,5 @@
 """What processes do all the time, and what none of them may ever see."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter, defaultdict

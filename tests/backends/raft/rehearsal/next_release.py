@@ -1,7 +1,5 @@
 """A release after this one, for rehearsals of a rolling deploy: it has one more command, and one rule is another."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Machines, each with a node, a process that hosts it and one that is its client; and what goes wrong between them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """What a node keeps, in memory, and the disk that it goes to."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Virtual time: the loop never waits, it sets its clock to the next thing to do."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import selectors

@@ -1,7 +1,5 @@
 """Plays a script: real cores, messages that move only when told to, and a line for whatever a reader should see."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dref_django.backends.raft.core.errors import RaftError

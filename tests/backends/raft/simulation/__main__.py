@@ -6,8 +6,6 @@ python -m tests.backends.raft.simulation --seed 17 --trace   one again, with eve
 With --deploy all hosts are replaced in each run. A soak does both kinds in turn.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """What must hold whatever happens. The checkers see what nodes put out: what they write, send, apply and answer."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from dref_django.backends.raft.core.messages import (

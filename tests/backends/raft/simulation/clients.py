@@ -1,16 +1,12 @@
 """Clients: one call at a time, sent again under the same number when its answer does not come, all of it recorded."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tests.linearizability import Operation
 
 from .host import LOST
 from .machine import Command
-
-if TYPE_CHECKING:
-    from .world import World
+lazy from .world import World
 
 IMPATIENT = 0.1
 """Calls given up after a few attempts: the outcome is unknown, and the client goes on under another name."""

@@ -4,8 +4,6 @@ Leaders change the members by the real rules. In half of the runs other things g
 also waits while the tools would warn that the next failure loses the majority.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

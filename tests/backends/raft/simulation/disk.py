@@ -4,8 +4,6 @@ It behaves as the real storage does: one call of `save` is one transaction, and 
 is not there at all after recovery.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 

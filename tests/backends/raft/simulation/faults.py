@@ -1,21 +1,16 @@
 """What goes wrong: drawn per run (how lossy, which kinds of faults) and per fault (whom it hits, for how long)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING
 
 from dref_django.backends.raft.core.errors import RaftError
 from dref_django.backends.raft.core.messages import AddLearner, Change, Demote, Promote, Remove
 from dref_django.backends.raft.core.node import Raft
 
 from .disk import Disk
-
-if TYPE_CHECKING:
-    from .host import Host
-    from .world import World
+lazy from .host import Host
+lazy from .world import World
 
 MAX_HOSTS = 7
 ECHOES = 20

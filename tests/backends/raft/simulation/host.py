@@ -1,11 +1,9 @@
 """One simulated machine: a real core, driven as the contract of `Ready` says, on a disk that can lose its tail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from dref_django.backends.raft.core.errors import NotLeader
 from dref_django.backends.raft.core.messages import EntryKind, Message
@@ -14,9 +12,7 @@ from dref_django.backends.raft.core.ready import Config, Ready, Role
 
 from .disk import Disk
 from .machine import Command, Machine
-
-if TYPE_CHECKING:
-    from .world import World
+lazy from .world import World
 
 Answer = Callable[[Any], None]
 """Called once with what the machine answered, or LOST."""

@@ -1,7 +1,5 @@
 """The replicated state machine of the simulation: integers under keys, and what each client was answered last."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgpack

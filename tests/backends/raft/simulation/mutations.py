@@ -1,7 +1,5 @@
 """Cores that are wrong on purpose, in ways seen in the wild or plausible: the checkers have to find out."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace

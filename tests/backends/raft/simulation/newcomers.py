@@ -4,8 +4,6 @@ Founding and who may serve are the real rules. There is no log: a founded cluste
 runs it gets values too.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from dref_django.backends.raft.cluster.founding import NOBODY, FoundingStep, News, decide

@@ -1,7 +1,5 @@
 """Many seeds in a row, and what they met."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """A whole cluster in one thread: nodes, network, clients and faults on one clock, everything drawn from one seed."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """The admin of a project with ref fields."""
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from django.contrib import admin

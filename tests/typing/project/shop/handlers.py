@@ -1,7 +1,5 @@
 """Consumers of a log, as the documentation shows them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import assert_type
 

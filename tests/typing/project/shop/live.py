@@ -1,7 +1,5 @@
 """Live pages, health and metrics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from channels.auth import AuthMiddlewareStack

@@ -1,7 +1,5 @@
 """Locks and what stands on them, as the documentation shows them."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any, assert_type
 

@@ -1,7 +1,5 @@
 """Logs, as the documentation shows them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, assert_type

@@ -1,7 +1,5 @@
 """What a project gets wrong. Each marked line must be reported by the type checkers that it names, and no other."""
 
-from __future__ import annotations
-
 from .locking import report
 from .models import Article
 from .refs import Limits, clicks, limits, maintenance, queue, visits

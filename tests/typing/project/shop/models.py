@@ -1,7 +1,5 @@
 """Models with ref fields, beside what a project has already: a manager and a queryset of its own."""
 
-from __future__ import annotations
-
 from typing import ClassVar, assert_type
 
 from django.db import models

@@ -1,7 +1,5 @@
 """Refs of every kind, as the documentation shows them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, assert_type
 

@@ -1,7 +1,5 @@
 """Series, as the documentation shows them."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import assert_type

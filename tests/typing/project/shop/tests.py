@@ -1,7 +1,5 @@
 """A project's tests."""
 
-from __future__ import annotations
-
 from django.test import TestCase
 
 from dref_django.testing import IsolatedRefsMixin, ManualClock, isolate

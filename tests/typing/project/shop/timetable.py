@@ -1,7 +1,5 @@
 """Schedules, as the documentation shows them. Not in schedules.py, which Django imports: one is wrong on purpose."""
 
-from __future__ import annotations
-
 from datetime import date, datetime, timedelta
 from typing import assert_type
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from benchmarks import harness
 
@@ -22,8 +22,8 @@ UPSERT: Final = (
 )
 SELECT: Final = "SELECT value FROM bench_counter WHERE name = %s"
 
-Call: TypeAlias = Callable[[int], Awaitable[object]]
-Calls: TypeAlias = dict[str, Call]
+type Call = Callable[[int], Awaitable[object]]
+type Calls = dict[str, Call]
 
 
 def main(kinds: Sequence[str] = ("redis", "postgres")) -> None:

@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from django.conf import settings
 from django.db import connection
@@ -49,8 +49,6 @@ VALGRIND: Final = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "
 TOTAL: Final = re.compile(r"(?m)^totals: (\d+)")
 SYSTEM_CALL: Final = re.compile(r"(?m)^\d+ +(?!read\(0,|write\(1,|futex)(\w+)\(")
 """Leaves out the worker's orders and answers, and `futex`, whose number depends on how the threads take turns."""
-
-T = TypeVar("T")
 
 
 class Site(NamedTuple):
@@ -116,7 +114,7 @@ def system_calls(tree: Path, site: Site) -> dict[str, Counter[str]]:
     return counts
 
 
-def by_call(site: Site, parts: Sequence[T]) -> dict[str, Sequence[T]]:
+def by_call[T](site: Site, parts: Sequence[T]) -> dict[str, Sequence[T]]:
     """Groups the counts between the marks by the kind of call. The first one is the start, and is left out."""
     assert len(parts) == 1 + len(site.calls) * TIMES, "a mark was missed"
     return {call: parts[first :: len(site.calls)] for first, call in enumerate(site.calls, 1)}

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from subprocess import Popen
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from benchmarks import harness
 
@@ -28,7 +28,7 @@ INSERT = """
 WITH new AS (INSERT INTO bench_events (value) VALUES (%s) RETURNING id) SELECT pg_notify('events', id::text) FROM new
 """
 
-Calls: TypeAlias = dict[str, Callable[[], object]]
+type Calls = dict[str, Callable[[], object]]
 
 
 class Row(NamedTuple):

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .processes import family_time
 from .servers import Servers
@@ -22,7 +22,6 @@ ROUNDS = 41
 SECONDS = 0.1
 PER_SECOND = "per second"
 COSTS = ("µs of processor, client + servers", "ratio by processor", "ratio by the clock")
-T = TypeVar("T")
 
 
 class Speed(NamedTuple):
@@ -163,7 +162,7 @@ def rates(title: str, contenders: dict[str, Callable[[], object]]) -> None:
     table((*_head(title, PER_SECOND), "µs of processor"), [(*row, cost) for row, cost in zip(rows, costs, strict=True)])
 
 
-def in_turns(contenders: Mapping[str, Callable[[], T]], rounds: int) -> dict[str, list[T]]:
+def in_turns[T](contenders: Mapping[str, Callable[[], T]], rounds: int) -> dict[str, list[T]]:
     figures: dict[str, list[T]] = {name: [] for name in contenders}
     for _ in range(rounds):
         for name, measure in contenders.items():

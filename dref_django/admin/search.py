@@ -1,7 +1,7 @@
 """The search and the paging of the admin's lists."""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.http import HttpRequest
 
@@ -11,8 +11,6 @@ from dref_django.core.clock import clock
 from dref_django.core.commands import Scan
 from dref_django.core.cursors import skip_to
 from dref_django.core.names import GROUP_SEPARATOR
-
-T = TypeVar("T")
 
 SCAN_SIZE: Final = 1000
 """How many stored names a search should read at a time."""
@@ -36,12 +34,12 @@ class Search:
         """Whether one of `texts`, such as a name and a label, contains the search text in any letter case."""
         return any(self._folded in str(text).casefold() for text in texts)
 
-    def page(self, found: Iterable[T], name: Callable[[T], str], limit: int) -> list[T]:
+    def page[T](self, found: Iterable[T], name: Callable[[T], str], limit: int) -> list[T]:
         """Returns the requested page of a complete list of matches, sorted by `name`."""
         rest = sorted((each for each in found if name(each) > self.after), key=name)
         return self.scan(lambda after: (rest, ""), name, limit)
 
-    def scan(self, read: Callable[[str], tuple[Sequence[T], str]], name: Callable[[T], str], limit: int) -> list[T]:
+    def scan[T](self, read: Callable[[str], tuple[Sequence[T], str]], name: Callable[[T], str], limit: int) -> list[T]:
         """Returns the requested page of a list that may be too long to read whole. It stops after `SCAN_TIME`.
 
         `read(cursor)` examines the next names, and returns the matches and the next cursor, or "" at the end.

@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequen
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from django.core.exceptions import SynchronousOnlyOperation
 
@@ -31,8 +31,6 @@ from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import Unavailable
 
 from .base import Backend, Params
-
-R = TypeVar("R")
 
 AFTER_CANCELLATION: Final = 0.25
 """Seconds for which a cancelled call waits for the server while it cleans up. The caller's own timeout must hold."""
@@ -63,8 +61,8 @@ class Await(NamedTuple):
     """The time limit in seconds; None for the backend's."""
 
 
-Step: TypeAlias = Command | Sequence[Command] | Within | Call | Pause | Await
-Flow: TypeAlias = Generator[Step, Any, R]
+type Step = Command | Sequence[Command] | Within | Call | Pause | Await
+type Flow[R] = Generator[Step, Any, R]
 
 
 def scan(command: Scan | ScanLeases, take: Callable[[Sequence[Any]], object]) -> Flow[None]:
@@ -108,7 +106,7 @@ class Executor(Protocol):
     async def aexecute(self, commands: Sequence[Command]) -> list[Reply]: ...
 
 
-def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
+def drive[R](backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
     """Runs the flow in the calling thread. Raises `SynchronousOnlyOperation` inside a running event loop.
 
     `in_loop` allows it there, for flows that block for a moment at most. So does DJANGO_ALLOW_ASYNC_UNSAFE.
@@ -118,7 +116,7 @@ def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
     return run(flow, partial(_perform, backend))
 
 
-async def adrive(backend: Executor, flow: Flow[R]) -> R:
+async def adrive[R](backend: Executor, flow: Flow[R]) -> R:
     """Runs the flow as part of the current task."""
     return await arun(flow, partial(_aperform, backend))
 

@@ -1,7 +1,7 @@
 """The base class and the registry of logs, series and limits, which are each declared under a name on a backend."""
 
 import itertools
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final
 from weakref import WeakValueDictionary
 
 from dref_django import backends
@@ -10,10 +10,6 @@ from dref_django.exceptions import InvalidName
 
 from .base import DEFAULT_ALIAS
 from .flows import Flow, adrive, drive
-
-N = TypeVar("N", bound="Named")
-R = TypeVar("R")
-V = TypeVar("V")
 
 LONGEST_NAME: Final = 100
 """The maximum length of a name, in characters. It becomes part of longer names, such as those of the stored entries."""
@@ -44,14 +40,14 @@ class Named:
             arguments.append(f"using={self.using!r}")
         return f"{self._kind}({', '.join(arguments)})"
 
-    def _run(self, flow: Flow[R]) -> R:
+    def _run[R](self, flow: Flow[R]) -> R:
         return drive(backends.get_backend(self.using), flow)
 
-    async def _arun(self, flow: Flow[R]) -> R:
+    async def _arun[R](self, flow: Flow[R]) -> R:
         return await adrive(backends.get_backend(self.using), flow)
 
 
-class Registry(Generic[N]):
+class Registry[N: Named]:
     """The logs, series or limits that this process has declared. Each is listed until it is garbage-collected."""
 
     def __init__(self) -> None:
@@ -80,6 +76,6 @@ def checked_name(kind: str, name: str) -> str:
     return name
 
 
-def _living(table: WeakValueDictionary[Any, V]) -> list[V]:
+def _living[V](table: WeakValueDictionary[Any, V]) -> list[V]:
     """Returns the values of a weak dictionary. Its `values()` would fail if another thread added an item meanwhile."""
     return [value for reference in table.valuerefs() if (value := reference()) is not None]

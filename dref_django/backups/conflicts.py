@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TypeAlias
 
 from dref_django.backends import Backend
 from dref_django.core.commands import Add, Delete, Read, Reply, Write
@@ -13,7 +12,7 @@ from dref_django.series.pages import series_of
 from .entries import is_of_move
 from .receipts import Receipts
 
-Change: TypeAlias = Add | Write | Delete
+type Change = Add | Write | Delete
 
 
 class Conflicts:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import groupby
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, Contents, all_rows
@@ -23,8 +23,7 @@ from dref_django.refs.declared import known_ref
 from dref_django.schedules import states, wakeups
 from dref_django.series.copy import is_copied_page
 
-C = TypeVar("C", bound=Add | Delete | Write)
-Progress: TypeAlias = Callable[[str, int], None]
+type Progress = Callable[[str, int], None]
 """A callback that gets what is being done (such as "saved") and the number of entries so far. It is called often."""
 
 BATCH: Final = 250
@@ -103,7 +102,7 @@ def _with_whole_logs(execute: backup.Execute, rows: Iterator[Row]) -> Iterator[R
         yield from together if log is None else backup.whole(execute, log, together)
 
 
-def batches(backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:
+def batches[C: Add | Delete | Write](backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:
     """Splits changes of different names into batches that are small enough, and within one Redis Cluster slot."""
     for _, together in groupby(commands, lambda command: backend.slot(command.name)):
         yield from in_batches(together, BATCH, _size)
@@ -113,7 +112,7 @@ def _size(command: Add | Delete | Write) -> int:
     return len(command.data) if isinstance(command, Write) and isinstance(command.data, bytes) else 0
 
 
-def apply(backend: Backend, batch: list[C]) -> None:
+def apply[C: Add | Delete | Write](backend: Backend, batch: list[C]) -> None:
     for command, reply in zip(batch, backend.execute(batch), strict=True):
         if reply.status not in (Status.APPLIED, Status.ABORTED):
             raise DRefError(f"{backend.params.setting} refused to change {command.name!r} ({reply.status.name}).")

@@ -5,7 +5,7 @@ Which keys fail depends on the database, its encoding and its driver, so only a 
 """
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, DataError, connections
@@ -13,14 +13,12 @@ from django.db.models import QuerySet
 
 from dref_django.core.process.fork_delays import delaying_forks
 
-T = TypeVar("T")
-
 _BAD_VALUE: Final = (DataError, ValidationError, ValueError, ArithmeticError)
 _MYSQL_BAD_TEXT: Final = (1267, 1270, 1271, 3854, 3988)
 """MySQL's error numbers for a string that the column's character set cannot hold."""
 
 
-def look_up(
+def look_up[T](
     rows: QuerySet[Any], query: Callable[[list[Any]], Iterable[T]], keys: Iterable[Any]
 ) -> tuple[list[T], dict[Any, Exception]]:
     """Returns what `query(keys)` finds in `rows`, and the keys that make it fail, each with its error."""

@@ -3,14 +3,14 @@
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from dref_django.core.clock import Duration
 from dref_django.core.commands import MAX_LIMIT, MAX_PERIOD, Window
 from dref_django.core.durations import SECOND, UNITS, largest_unit, microseconds_of
 from dref_django.core.parsing import as_seconds, bare
 
-Rate: TypeAlias = str | tuple[int, Duration]
+Rate = str | tuple[int, Duration]
 
 MOST_RATES: Final = 8
 """The most rates that one limit may have. Each rate makes the entry of every key longer."""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from hashlib import blake2b
 from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import Any, Final, Literal, NamedTuple, TypeAlias, get_args
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -15,7 +15,7 @@ from django.utils.encoding import force_bytes
 from dref_django.backends.settings import imported
 from dref_django.core.parsing import as_list, as_number, bare
 
-WhenUnavailable: TypeAlias = Literal["refuse", "allow", "raise"]
+WhenUnavailable = Literal["refuse", "allow", "raise"]
 
 CHOICES: Final[tuple[WhenUnavailable, ...]] = get_args(WhenUnavailable)
 UNIX: Final = "unix"

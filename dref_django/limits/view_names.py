@@ -13,7 +13,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from hashlib import blake2b
 from types import FrameType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from django.http import HttpRequest
@@ -24,7 +24,7 @@ from dref_django.core.process import lifecycle
 
 logger = logging.getLogger("dref_django")
 
-Numbers: TypeAlias = dict[str, dict[Hashable, int]]
+type Numbers = dict[str, dict[Hashable, int]]
 """For each default name, the sequence number (1, 2, ...) of each limit that has asked for that name."""
 
 _numbers: Final[Numbers] = {}

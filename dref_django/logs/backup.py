@@ -6,7 +6,7 @@ open page. Each page names its predecessor and the key of that page's last event
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from dref_django.core.commands import Command, Read, Reply, Row, Scan, in_batches
 from dref_django.exceptions import InvalidValue
@@ -14,8 +14,8 @@ from dref_django.exceptions import InvalidValue
 from . import index
 from .pages import LogPage, entry_name, filed_prefix, index_name, log_of, open_name, page_name
 
-Execute: TypeAlias = Callable[[Sequence[Command]], list[Reply]]
-Entries: TypeAlias = dict[str, Row]
+type Execute = Callable[[Sequence[Command]], list[Reply]]
+type Entries = dict[str, Row]
 """The backend entries of one log, by their stored names."""
 
 ROUNDS: Final = 10

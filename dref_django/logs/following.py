@@ -5,7 +5,7 @@ and a follower that keeps up sends no request. One that is further behind reads 
 """
 
 from collections import deque
-from typing import Final, TypeVar
+from typing import Final
 
 from dref_django.backends.flows import Flow
 from dref_django.core.clock import Duration, clock
@@ -15,13 +15,11 @@ from dref_django.streams.watchers import PollResult, Watcher
 from .events import Event
 from .reading import Cursor
 
-T = TypeVar("T")
-
 AHEAD: Final = 1000
 """The most events that a follower holds before they are asked for."""
 
 
-class Follower(Watcher[Event[T]]):
+class Follower[T](Watcher[Event[T]]):
     """An iterator that yields a log's events in order, and waits for new ones. `Log.follow` returns it.
 
     Use it with `for` or `async for`. Call `close()` when you are done, or use it in `with` or `async with`. Iteration

@@ -1,7 +1,7 @@
 """Access to a log's internals for the other packages of dref_django. Not for use in projects."""
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dref_django.backends.flows import drive
 
@@ -9,8 +9,6 @@ from . import reading
 from .binding import Binding
 from .events import Event, Position
 from .log import Log
-
-T = TypeVar("T")
 
 
 class LogDeclaration(NamedTuple):
@@ -29,13 +27,13 @@ def binding_of(log: Log[Any]) -> Binding:
     return log._bind()
 
 
-def read_numbered(log: Log[T], first: int, count: int) -> list[Event[T]]:
+def read_numbered[T](log: Log[T], first: int, count: int) -> list[Event[T]]:
     """Returns up to `count` events of the log, beginning with the oldest whose number is at least `first`."""
     binding = log._bind()
     return drive(binding.backend, reading.read(reading.Cursor[T](binding, first=first), count))
 
 
-def read_lazily(log: Log[T], after: Position | str | None, last: int | None) -> Iterator[Event[T]]:
+def read_lazily[T](log: Log[T], after: Position | str | None, last: int | None) -> Iterator[Event[T]]:
     """Yields the events that `Log.read` would return, holding only one round trip's events in memory."""
     cursor = log._cursor(after, last)
     while not cursor.is_at_end:

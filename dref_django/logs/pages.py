@@ -6,7 +6,7 @@ on it guards every change.
 """
 
 import struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from dref_django.core.commands import OP_ID_SIZE, Data
 from dref_django.core.names import GROUP_SEPARATOR, LOGS
@@ -32,7 +32,7 @@ EMPTY_SIZE: Final = NUMBER.size + TRAILER.size
 CODECS: Final = {1: "msgpack", 2: "json"}
 """The codecs that a record names. Any other is 0, and left to the reader: stored data must not choose pickle."""
 
-Record: TypeAlias = tuple[bytes, int, int, bytes]
+type Record = tuple[bytes, int, int, bytes]
 """Idempotency key, microseconds since 1970, codec, encoded value."""
 
 

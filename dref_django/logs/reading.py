@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from dref_django.backends.flows import Flow
 from dref_django.core.commands import Data, Read, Reply, in_batches
@@ -12,8 +12,6 @@ from .bounds import Bounds
 from .events import Event, Position, as_datetime
 from .index import AT_ONCE, SPAN, Index
 from .pages import LogPage, key_of_start, may_have_expired, page_name
-
-T = TypeVar("T")
 
 MOST_EVENTS: Final = (AT_ONCE - 2) * SPAN
 """The most events that one `Cursor.fetch` returns."""
@@ -41,7 +39,7 @@ class Info:
     """The retention limits `keep`, `max_bytes` and `ttl` (in microseconds). 0 means no limit."""
 
 
-class Cursor(Generic[T]):
+class Cursor[T]:
     """Reads a log's events in batches, and remembers how far it has come.
 
     It begins after the position `after`. Without one, it begins with the newest `last` events, at the event number
@@ -184,7 +182,7 @@ class _Walk:
         self.events.append(Event(self._binding, number, (key, self._now, 0, b""), gap=True))
 
 
-def read(cursor: Cursor[T], limit: int | None) -> Flow[list[Event[T]]]:
+def read[T](cursor: Cursor[T], limit: int | None) -> Flow[list[Event[T]]]:
     events: list[Event[T]] = []
     while not cursor.is_at_end and len(events) != limit:
         events += yield from cursor.fetch(MOST_EVENTS if limit is None else limit - len(events))

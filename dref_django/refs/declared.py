@@ -8,17 +8,16 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any
 
 from django.apps import apps
 
 from dref_django.backends import settings as conf
 from dref_django.exceptions import InvalidName
 
-if TYPE_CHECKING:
-    from .base import BaseRef
+lazy from .base import BaseRef
 
-    Refs: TypeAlias = weakref.WeakValueDictionary[Any, BaseRef[Any]]
+type Refs = weakref.WeakValueDictionary[Any, BaseRef[Any]]
 
 _first: Refs = weakref.WeakValueDictionary()
 """The first ref that was declared for each (backend alias, name)."""
@@ -31,7 +30,7 @@ _attributes: Refs = weakref.WeakValueDictionary()
 _classes: weakref.WeakValueDictionary[str, type[Any]] = weakref.WeakValueDictionary()
 """The classes that have refs as attributes, by dotted path."""
 
-Finder: TypeAlias = "Callable[[str, str], BaseRef[Any] | None]"
+type Finder = Callable[[str, str], BaseRef[Any] | None]
 """A function that takes a stored name and a backend's alias, and returns the ref or None."""
 _finders: list[Finder] = []
 

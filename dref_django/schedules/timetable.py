@@ -9,7 +9,7 @@ An occurrence is a moment in UTC, so it is unique. When local time changes (dayl
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from typing import Final, TypeAlias
+from typing import Final
 from zoneinfo import ZoneInfo, available_timezones
 
 from django.conf import settings
@@ -147,7 +147,7 @@ class Cron:
         return after.replace(microsecond=0)
 
 
-Timetable: TypeAlias = Every | Cron
+Timetable = Every | Cron
 
 
 def read_timetable(

@@ -5,14 +5,14 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from functools import reduce
 from numbers import Integral
-from typing import Any, Final, Literal, TypeAlias, get_args
+from typing import Any, Final, Literal, get_args
 
 from dref_django.exceptions import InvalidValue
 
-Number: TypeAlias = int | float | Decimal
-Bucket: TypeAlias = tuple[int, Any, Any, Any]
+type Number = int | float | Decimal
+Bucket = tuple[int, Any, Any, Any]
 """One interval's count, sum, minimum and maximum. If the sum is a `Decimal`, so are the minimum and maximum."""
-Statistic: TypeAlias = Literal["sum", "count", "mean", "min", "max"]
+Statistic = Literal["sum", "count", "mean", "min", "max"]
 STATISTICS: Final = get_args(Statistic)
 
 LARGEST: Final = 10**38

@@ -2,7 +2,7 @@
 
 import re
 from decimal import Decimal
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -22,7 +22,7 @@ SIZE: Final = 60
 CODEC: Final = get_codec("msgpack")
 _NAME: Final = re.compile(rf"{re.escape(PREFIX)}(.+){GROUP_SEPARATOR}([0-9]+):([0-9]+)")
 
-Slots: TypeAlias = list[Any]
+type Slots = list[Any]
 """The buckets of a page as they are stored, None where there is none. Only those that are needed get unpacked."""
 
 

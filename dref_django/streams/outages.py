@@ -3,7 +3,6 @@
 import logging
 import math
 from collections.abc import Callable
-from typing import TypeVar
 
 from dref_django.backends.flows import Flow, Pause
 from dref_django.core.clock import clock
@@ -14,10 +13,8 @@ from dref_django.exceptions import Unavailable, Unsupported
 
 logger = logging.getLogger("dref_django")
 
-R = TypeVar("R")
 
-
-def outlasting(attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline: float = math.inf) -> Flow[R]:
+def outlasting[R](attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline: float = math.inf) -> Flow[R]:
     """Repeats `attempt` until the backend answers. Raises `Unavailable` if it is still down at the deadline.
 
     `Unsupported`, and a failure while the process exits, are raised at once. `waker` ends a pause early.

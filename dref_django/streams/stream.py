@@ -5,7 +5,6 @@ value. With `every=True` each change is delivered, up to `buffer` waiting ones; 
 """
 
 from functools import partial
-from typing import TypeVar
 
 from dref_django import backends
 from dref_django.backends.flows import Flow
@@ -15,10 +14,8 @@ from .buffer import DEFAULT_BUFFER
 from .change import Change, Decode
 from .watchers import PollResult, Watcher
 
-T = TypeVar("T")
 
-
-class Stream(Watcher[Change[T]]):
+class Stream[T](Watcher[Change[T]]):
     """An iterator that yields a `Change` whenever a watched ref changes. `DRef.changes` and `watch` return it.
 
     Use it with `for` or `async for`. It yields the current values first. To unsubscribe, call `close()`, use it in

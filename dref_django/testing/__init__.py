@@ -7,13 +7,10 @@ soon as the package is installed. The names are loaded when they are first used,
 package in every project.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 lazy from .clock import ManualClock
 lazy from .isolation import IsolatedRefsMixin, isolate
-
-_HOME_OF = {"IsolatedRefsMixin": "isolation", "ManualClock": "clock", "isolate": "isolation"}
 
 __all__ = ["IsolatedRefsMixin", "ManualClock", "isolate"]
 
@@ -21,8 +18,4 @@ __all__ = ["IsolatedRefsMixin", "ManualClock", "isolate"]
 def __getattr__(name: str) -> Any:
     if name == "override_flag":  # `from ... import` would drop the message of an AttributeError
         raise ImportError(f"{name} is not in {__name__}. Write: from dref_django.rollouts.testing import {name}")
-    home = _HOME_OF.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(f".{home}", __name__), name)
-    return value
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -22,11 +22,8 @@ def healed(server: Breakable) -> None:
         server.start()
 
 
-AnyLab = TypeVar("AnyLab", bound=Lab)
-
-
 @contextmanager
-def behind_a_proxy(server: Breakable, kind: Callable[[Any, TcpProxy], AnyLab]) -> Iterator[AnyLab]:
+def behind_a_proxy[AnyLab: Lab](server: Breakable, kind: Callable[[Any, TcpProxy], AnyLab]) -> Iterator[AnyLab]:
     healed(server)
     with TcpProxy("127.0.0.1", server.port) as proxy:
         lab = kind(server, proxy)

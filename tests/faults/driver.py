@@ -10,13 +10,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar
 
 from tests.support.forked import Python, module
 from tests.support.patience import PATIENCE
 from tests.support.servers import janitor
 
-Line: TypeAlias = dict[str, Any]
+type Line = dict[str, Any]
 SHOWN = 15
 STRICT = (
     "-u",

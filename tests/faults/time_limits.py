@@ -4,12 +4,9 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import TypeVar
 
 from dref_django.backends import get_backend
 from tests.support.patience import PATIENCE
-
-T = TypeVar("T")
 
 
 def set_time_limit(seconds: float, alias: str = "default") -> None:
@@ -28,7 +25,7 @@ def time_limit(seconds: float, alias: str = "default") -> Iterator[None]:
         set_time_limit(before, alias)
 
 
-def in_time(act: Callable[[], T]) -> T | Exception:
+def in_time[T](act: Callable[[], T]) -> T | Exception:
     """What `act` returns or raises. Fails the test if it blocks."""
     ending: Future[T | Exception] = Future()
 

@@ -26,7 +26,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from .history import Operation
 from .models import ANY, IMPOSSIBLE, Effect, Model
@@ -73,7 +73,7 @@ def check(model: Model, history: Iterable[Operation], timeout: float = 60.0) -> 
 
 
 # Which operations were linearized, newest first; True marks a covered overwrite.
-_Trail: TypeAlias = "tuple[_Trail, Operation, bool] | None"
+type _Trail = tuple[_Trail, Operation, bool] | None
 
 
 class _Node(NamedTuple):

@@ -4,14 +4,14 @@ import json
 import os
 import signal
 import threading
-from typing import Any, TypeAlias
+from typing import Any
 
 from dref_django.core.clock import clock
 from tests.support.forked import Python, module
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
-Event: TypeAlias = dict[str, Any]
+type Event = dict[str, Any]
 
 
 class Holder:

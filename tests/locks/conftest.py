@@ -4,7 +4,7 @@ import concurrent.futures
 import secrets
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 from pytest_django.fixtures import Settings
@@ -19,8 +19,7 @@ from tests.support.kinds import KINDS, options_of
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.shared_clock import SharedClock
 
-T = TypeVar("T")
-InThread: TypeAlias = Callable[..., concurrent.futures.Future[Any]]
+type InThread = Callable[..., concurrent.futures.Future[Any]]
 
 
 def backend_setting(kind: str, request: pytest.FixtureRequest) -> dict[str, Any]:

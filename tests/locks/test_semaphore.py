@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 from django.db import transaction
@@ -22,7 +22,7 @@ from tests.support.patience import FOR_EVER
 from tests.support.processes import wait_until
 from tests.support.shared_clock import SharedClock
 
-InThread: TypeAlias = Callable[..., concurrent.futures.Future[Any]]
+type InThread = Callable[..., concurrent.futures.Future[Any]]
 
 
 @pytest.fixture

@@ -63,5 +63,5 @@ def planted(path, bugs):
         return node
 
     tree = rewritten(ast.parse(path.read_text()))
-    tree.body.insert(1 + path.read_text().count("\nfrom __future__"), ast.parse("import tests.mutants.switch as _bugs"))
+    tree.body.insert(1, ast.parse("import tests.mutants.switch as _bugs"))
     return ast.unparse(tree)

@@ -5,12 +5,12 @@ import itertools
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 LONG: Final = 3600.0
 """Seconds for leases and heartbeats, so that no background work falls into a measurement."""
 
-Calls: TypeAlias = dict[str, Callable[[], object]]
+type Calls = dict[str, Callable[[], object]]
 numbers = itertools.count()
 
 

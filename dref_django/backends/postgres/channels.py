@@ -10,7 +10,7 @@ stands for the schema. Programs in other languages may omit it.
 import binascii
 import hashlib
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack
 
@@ -24,9 +24,9 @@ RAW_LIMIT: Final = PAYLOAD_LIMIT // 4 * 3 - 11
 OUTLINE_LIMIT: Final = 2000
 """The size in bytes of the largest value that a write announces in its own statement. It fits beside any name."""
 
-Item: TypeAlias = Notice | None
+type Item = Notice | None
 """A notification to send, or None to announce that notifications were lost."""
-Message: TypeAlias = tuple[str, str]
+type Message = tuple[str, str]
 """Channel and payload."""
 
 

@@ -16,10 +16,10 @@ from dref_django.backends.base import Sink, hand_over
 from dref_django.core.commands import Wake
 from dref_django.core.store.store import Event
 
+lazy from .client.attachment import Attachment
+
 MAX_QUEUED: Final = 10_000
 """Maximum deliveries that wait for the background loop. Further ones are dropped, and a resync follows."""
-
-lazy from .client.attachment import Attachment
 
 
 @dataclass(eq=False)

@@ -12,17 +12,15 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .waker import Waker
-
-T = TypeVar("T")
 
 RETRY: Final = 1.0
 """Seconds after which a waiter tries a lock again. The one before it may be a greenlet whose thread is blocked."""
 
 
-class Queue(Generic[T]):
+class Queue[T]:
     """Like `queue.SimpleQueue`. `put` takes no lock, so a finalizer may call it."""
 
     def __init__(self) -> None:
@@ -147,7 +145,7 @@ class Condition:
             self._reacquire()
             raise
 
-    def wait_for(self, predicate: Callable[[], T], timeout: float) -> T:
+    def wait_for[T](self, predicate: Callable[[], T], timeout: float) -> T:
         deadline = time.monotonic() + timeout
         while not (result := predicate()) and time.monotonic() < deadline:
             self.wait(deadline - time.monotonic())

@@ -6,13 +6,10 @@ written once for sync and async callers.
 
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from typing import Any, TypeVar
-
-W = TypeVar("W")
-R = TypeVar("R")
+from typing import Any
 
 
-def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
+def run[W, R](steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
     """Runs a generator and returns its result. Calls `get` on each yielded item and sends back its result or error."""
     try:
         wanted = next(steps)
@@ -31,7 +28,7 @@ def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
         raise
 
 
-async def arun(steps: Generator[W, Any, R], get: Callable[[W], Awaitable[Any]]) -> R:
+async def arun[W, R](steps: Generator[W, Any, R], get: Callable[[W], Awaitable[Any]]) -> R:
     """Runs a generator and returns its result. Awaits `get` on each yielded item and sends back its result or error."""
     try:
         wanted = next(steps)

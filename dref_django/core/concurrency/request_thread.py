@@ -3,20 +3,18 @@
 import asyncio
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Final, TypeVar
+from typing import Final
 
 from asgiref.sync import _restore_context, sync_to_async
 
 from .futures import Future
 from .threads import start_native_thread
 
-T = TypeVar("T")
-
 TIMEOUT: Final = 5.0
 """Seconds for which the event loop may be blocked."""
 
 
-def wait_for_thread(function: Callable[[], T]) -> T:
+def wait_for_thread[T](function: Callable[[], T]) -> T:
     """Runs `function` on the thread of `sync_to_async`, blocking the event loop meanwhile. Raises TimeoutError.
 
     That thread has the request's database connection, and so its transaction. `sync_to_async` needs a loop to report

@@ -1,13 +1,10 @@
 """A weak set that threads can share."""
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
-T = TypeVar("T")
 
-
-class SharedWeakSet(Generic[T]):
+class SharedWeakSet[T]:
     """A weak set that iterates over a copy. Even `list()` of a `WeakSet` fails if another thread adds a member."""
 
     def __init__(self) -> None:

@@ -2,13 +2,10 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 
 from .caught_errors import raise_if_fatal
-
-E = TypeVar("E", bound=Exception)
 
 
 @contextmanager
@@ -26,7 +23,7 @@ def cause_of(error: BaseException) -> str:
     return str(error).replace(" Nothing was changed.", "")
 
 
-def with_message(error: E, message: str) -> E:
+def with_message[E: Exception](error: E, message: str) -> E:
     """Returns a copy of `error` with another message. The original stays as it is, because other callers may get it."""
     own = type(error).__new__(type(error))  # not `copy.copy`: a backend's subclass may need other arguments
     vars(own).update(vars(error))

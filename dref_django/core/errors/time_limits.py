@@ -5,9 +5,7 @@ do not derive from `Exception`.
 """
 
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _CLASSES: Final = frozenset(
     {"billiard.exceptions.SoftTimeLimitExceeded", "huey.exceptions.TaskTimeout", "rq.timeouts.BaseTimeoutException"}
@@ -31,7 +29,7 @@ def raise_if_time_limit(error: BaseException) -> None:
             raise each
 
 
-def call_for_each(function: Callable[[T], object], items: Iterable[T]) -> None:
+def call_for_each[T](function: Callable[[T], object], items: Iterable[T]) -> None:
     """Calls `function` with each item. A time limit that interrupts one call is raised after the other calls."""
     rest = iter(items)
     try:

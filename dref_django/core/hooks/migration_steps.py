@@ -4,13 +4,13 @@ That signal does not say whether the migrations will be faked. A step runs only 
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from django.db import migrations
 from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ProjectState
 
-Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]
+type Plan = Sequence[tuple[migrations.Migration, bool]]
 
 
 class Step(Operation):

@@ -10,7 +10,7 @@ import threading
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -21,7 +21,7 @@ from .savepoints import Savepoints
 logger = logging.getLogger("dref_django")
 django_logger = logging.getLogger("django.db.backends.base")  # where Django logs the errors of robust hooks
 
-Hook: TypeAlias = tuple[set[str], Callable[[], object], bool]
+type Hook = tuple[set[str], Callable[[], object], bool]
 """An entry of `connection.run_on_commit`: savepoint ids, the callback, and `robust`."""
 _CHANGE_MARK: Final = "dref_changes_refs"
 

@@ -3,14 +3,12 @@
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from asgiref.sync import iscoroutinefunction
 from django.conf import settings
 from django.http import HttpResponseBase
 from django.utils.module_loading import import_string
-
-V = TypeVar("V", bound=Callable[..., Any])
 
 LOGIN_MIDDLEWARE: Final = "django.contrib.auth.middleware.LoginRequiredMiddleware"
 
@@ -25,7 +23,7 @@ class _EveryAlias(frozenset[str]):
         return self
 
 
-def endpoint(view: V) -> V:
+def endpoint[V: Callable[..., Any]](view: V) -> V:
     """Runs a view outside `ATOMIC_REQUESTS` on every database, and makes `no-store` its default `Cache-Control`.
 
     Django refuses an async view in a transaction, and a probe must answer while a database is down.

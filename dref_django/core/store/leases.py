@@ -7,7 +7,7 @@ is over, and stays by repeating its Acquire.
 A released lease has the deadline 0, so that it is free even if the clock is set back.
 """
 
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from dref_django.core.commands import (
     RESERVATION,
@@ -159,5 +159,5 @@ class Lease(NamedTuple):
         return lease, Reply(Status.APPLIED, existed=True, token=self.token), wakes
 
 
-Outcome: TypeAlias = tuple[Lease, Reply, list[Wake]]
+type Outcome = tuple[Lease, Reply, list[Wake]]
 """The lease after a command, the command's reply, and the `Wake` messages to send."""

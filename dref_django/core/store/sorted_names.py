@@ -2,9 +2,7 @@
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
-
-V = TypeVar("V")
+from typing import Final
 
 CHUNK: Final = 1000
 """The maximum number of names in one chunk. An insertion moves half of a chunk's names on average."""
@@ -47,7 +45,7 @@ class SortedNames:
                 yield name
 
 
-class NameMap(dict[str, V]):
+class NameMap[V](dict[str, V]):
     """A dict that also finds the names with a prefix. Change it only by item assignment and `del`."""
 
     def __init__(self) -> None:

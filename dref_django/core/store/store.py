@@ -15,7 +15,7 @@ The main rules:
 import heapq
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from dref_django.core.commands import (
     ABSENT,
@@ -71,7 +71,7 @@ side by side. So a release that adds a command (`commands.SINCE`) or changes wha
 `Store` of an older version keeps the older rule.
 """
 
-Event: TypeAlias = Notice | Wake
+Event = Notice | Wake
 
 READS = (Read, Check, Find, Scan, Inspect, ScanLeases)
 """Commands that change nothing."""

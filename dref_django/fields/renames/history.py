@@ -5,7 +5,7 @@ rename its model, move it to another app, or rename its mirrored column, and thr
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from django.db import migrations
 from django.db.migrations.loader import MigrationLoader
@@ -13,9 +13,9 @@ from django.db.migrations.loader import MigrationLoader
 from dref_django.fields.names import Label
 from dref_django.fields.operations import RenameRefField
 
-Key: TypeAlias = tuple[str, str]
+Key = tuple[str, str]
 """App label and name of a migration."""
-Path: TypeAlias = tuple[str, ...]
+Path = tuple[str, ...]
 """App and model, or app, model and field."""
 
 

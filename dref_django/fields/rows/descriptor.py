@@ -1,6 +1,6 @@
 """The descriptor of a ref field on its model class, `Article.views`."""
 
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from django.db import models, router
 
@@ -15,10 +15,8 @@ lazy from dref_django.fields.definitions import DRefField
 
 from . import handed_out, row_origin
 
-R_co = TypeVar("R_co", covariant=True)
 
-
-class FieldRefs(Generic[R_co]):
+class FieldRefs[R_co]:
     """The descriptor of a ref field, `Article.views`. On an instance it returns the row's ref."""
 
     def __init__(self, field: DRefField[Any], model: type[models.Model]) -> None:

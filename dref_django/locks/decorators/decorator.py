@@ -7,7 +7,7 @@ import string
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MethodType
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from dref_django.core.concurrency.user_functions import finished_result, refuse_generator
 from dref_django.core.introspection.agent_proxies import behind_proxies
@@ -21,8 +21,6 @@ from .names import NameTemplate
 
 logger = logging.getLogger("dref_django")
 
-P = ParamSpec("P")
-R = TypeVar("R")
 Namer = Callable[[tuple[Any, ...], Mapping[str, Any]], str]
 """A function that computes a lock's name from the positional and keyword arguments of one call."""
 
@@ -36,7 +34,7 @@ def is_name_function(function: Callable[..., Any]) -> bool:
     return getattr(function, "__name__", "") == "<lambda>"
 
 
-def decorated(lock: Lock[Any], function: Callable[P, Any]) -> Callable[P, Any]:
+def decorated[**P](lock: Lock[Any], function: Callable[P, Any]) -> Callable[P, Any]:
     """Wraps the function so that each call holds the lock."""
     refuse_if_registered("a lock", function)
     if method_decorator.instance_of(function) is None:

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import ClassVar, Final, Generic, TypeVar
+from typing import ClassVar, Final
 
 from dref_django.backends.base import Backend
 from dref_django.core.clock import clock
@@ -37,11 +37,8 @@ class Job:
     """The time after which a failed command is given up."""
 
 
-J = TypeVar("J", bound=Job)
-
-
 @dataclass(slots=True)
-class _Shard(Generic[J]):
+class _Shard[J: Job]:
     jobs: list[J] = field(default_factory=list)
     failures: int = 0
     """How many requests in a row have failed."""
@@ -49,7 +46,7 @@ class _Shard(Generic[J]):
     backoff: Backoff = field(default_factory=lambda: Backoff(FIRST_PAUSE, LONGEST_PAUSE))
 
 
-class Backlog(ABC, Generic[J]):
+class Backlog[J: Job](ABC):
     """The waiting commands of one kind for one backend.
 
     Any thread may add and list jobs, which takes no lock (see `LeaseRenewer`). The rest is for the renewal thread.

@@ -8,11 +8,11 @@ import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from dref_django.core.process.lifecycle import current_pid
 
-Location: TypeAlias = tuple[str, str, int | None]
+Location = tuple[str, str, int | None]
 """A function's qualified name, its file, and a line number."""
 
 UNKNOWN: Final[Location] = ("", "", None)

@@ -127,7 +127,7 @@ class LogCommand(BaseCommand):
             self.stdout.write(str(position))
 
 
-def _events(log: Log[Any], options: dict[str, Any]) -> Generator[Event[Any], None, None]:
+def _events(log: Log[Any], options: dict[str, Any]) -> Generator[Event[Any]]:
     """Yields the events that the options select. Reads them in chunks, so that a log of any size can be printed."""
     try:
         after = None if options["after"] is None else position_in(log.name, options["after"])

@@ -2,15 +2,14 @@
 
 import secrets
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
 
 import pytest
 
 from dref_django.backends import Backend
 from tests.support.kinds import make
 
-Pair: TypeAlias = tuple[Backend, Backend]
-MakePair: TypeAlias = Callable[[str], Pair]
+type Pair = tuple[Backend, Backend]
+type MakePair = Callable[[str], Pair]
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import Any, TypeAlias
+from typing import Any
 
 import psycopg
 import pytest
@@ -18,7 +18,7 @@ from tests.support.proxy import TcpProxy
 
 OP = b"12345678"
 
-MakeBackend: TypeAlias = Callable[..., PostgresBackend]
+type MakeBackend = Callable[..., PostgresBackend]
 
 
 class Database:

@@ -2,7 +2,7 @@
 
 import secrets
 from collections.abc import Callable, Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 import redis
@@ -19,7 +19,7 @@ def command(server: HasUrl, *parts: str | bytes) -> Any:
         return client.execute_command(*parts)
 
 
-MakeBackend: TypeAlias = Callable[..., RedisBackend]
+type MakeBackend = Callable[..., RedisBackend]
 
 
 @pytest.fixture

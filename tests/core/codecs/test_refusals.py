@@ -4,7 +4,7 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 import msgpack
 import pytest
@@ -30,9 +30,6 @@ from tests.core.codecs.shapes import (
     encoded,
     schema,
 )
-
-T = TypeVar("T")
-
 
 WRONG_VALUES: list[tuple[Any, Any, str]] = [
     (int, True, "feature-flags: expected int, got bool True"),
@@ -145,7 +142,7 @@ class OwnProtocol(Protocol):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     content: T
 
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import statistics
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 import pytest
 
@@ -15,7 +15,7 @@ from tests.live.serving import CLOCK, PROGRAM, LeanClient, allow_many_files, con
 from tests.support.children import Child
 from tests.support.patience import PATIENCE
 
-Dial: TypeAlias = Callable[[int], Awaitable[list[LeanClient]]]
+type Dial = Callable[[int], Awaitable[list[LeanClient]]]
 
 pytestmark = pytest.mark.asyncio
 

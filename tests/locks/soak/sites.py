@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
-from typing import Any, ClassVar, Final, LiteralString, TypeAlias
+from typing import Any, ClassVar, Final, LiteralString
 
 import psycopg
 import redis
@@ -27,7 +27,7 @@ from tests.support.servers import PostgresServer, RedisServer, Server
 LONGEST_PAUSE: Final = 3.0
 LONGEST_STEP: Final = 2.0
 PATIENCE: Final = 60.0
-Fault: TypeAlias = Callable[[Random], object]
+type Fault = Callable[[Random], object]
 
 
 class SoakSite:

@@ -14,14 +14,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import FrameType
-from typing import Final, TypeVar
+from typing import Final
 
 from dref_django import Counter, DRefError, LockLost, LockTimeout, OutcomeUnknown, Unavailable, lock
 from tests.locks.soak.journal import Journal
 from tests.support.children import orders, say
 from tests.support.processes import wait_until
-
-R = TypeVar("R")
 
 THREADS: Final = 3
 NAMES: Final = [f"soak-{number}" for number in range(4)]
@@ -132,7 +130,7 @@ class Round:
             say("hung")
 
 
-def insist(do: Callable[[], R]) -> R:
+def insist[R](do: Callable[[], R]) -> R:
     """Tries again for as long as the backend is still recovering."""
     deadline = time.monotonic() + RECOVERY
     while True:

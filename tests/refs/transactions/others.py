@@ -2,17 +2,15 @@
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
 from dref_django.backends import Backend
 from dref_django.core.commands import MUTATIONS
 
-R = TypeVar("R")
 
-
-def elsewhere(function: Callable[..., R], *args: Any) -> R:
+def elsewhere[R](function: Callable[..., R], *args: Any) -> R:
     """Calls it as another writer or reader does: in a thread of its own, which is in no transaction."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(function, *args).result()

@@ -5,7 +5,7 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgpack
 
@@ -26,7 +26,7 @@ lazy from dref_django.backends.raft.client.attachment import Attachment
 from .discovery import find_places
 from .network import CLIENT
 
-NodeStatus: TypeAlias = dict[str, Any]
+type NodeStatus = dict[str, Any]
 """The dict that `Node.status` returns. One that was read from a stopped node's folder lacks some keys."""
 
 STOPPED: Final = "stopped"

@@ -9,7 +9,6 @@ PreVoteReply that grants it carry the term that the candidate *would* campaign i
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TypeAlias
 
 import msgpack
 
@@ -222,4 +221,4 @@ class Remove:
     node: str
 
 
-Change: TypeAlias = AddLearner | Promote | Demote | Remove
+type Change = AddLearner | Promote | Demote | Remove

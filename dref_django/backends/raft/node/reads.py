@@ -6,7 +6,6 @@ cluster's only voter needs no confirmation, because no other node can be elected
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from dref_django.backends.raft.core.node import Raft
 from dref_django.backends.raft.encoding import MAX_BATCH, encode_replies
@@ -16,7 +15,7 @@ from dref_django.core.commands import Command
 from .downtime import Downtime
 from .state_machine import StateMachine
 
-Witness: TypeAlias = tuple[str, int]
+Witness = tuple[str, int]
 """The node that relayed a read, and its term at that time."""
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextvars import Context, copy_context
 from random import Random
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from dref_django.backends import Params
 from dref_django.backends.raft.client.caller import Caller, PendingBatch
@@ -511,7 +511,7 @@ class Stage:
                 self.seen["transfers"] += 1
 
 
-Fault: TypeAlias = Callable[[Stage], None]
+type Fault = Callable[[Stage], None]
 FAULTS: Sequence[Fault] = (
     Stage._crash,
     Stage._crash,

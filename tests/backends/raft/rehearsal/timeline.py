@@ -7,14 +7,12 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import Any, TypeVarTuple
+from typing import Any
 from unittest.mock import patch
 
 from dref_django.backends.raft.client import caller
 from dref_django.backends.raft.node import clock as node_clock
 from dref_django.backends.raft.node import driver
-
-Ts = TypeVarTuple("Ts")
 
 RATE: ContextVar[float] = ContextVar("rate", default=1.0)
 """How fast the clock of the machine goes on which something happens."""
@@ -103,7 +101,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.run_soon([handle])
         return handle
 
-    def call_at(
+    def call_at[*Ts](
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
         timer = _TimerHandle(when, callback, args, self, context)

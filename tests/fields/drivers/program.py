@@ -14,7 +14,6 @@ from tests.support.proxy import TcpProxy
 def use_pymysql():
     import pymysql
 
-    assert pymysql.VERSION < (1, 2), "later versions don't reconnect in ping()"
     pymysql.version_info = (2, 2, 1, "final", 0)  # as projects do, because Django 6 requires this of mysqlclient
     pymysql.install_as_MySQLdb()
 

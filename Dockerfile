@@ -4,7 +4,7 @@ FROM python:3.15-slim
 WORKDIR /build
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY dref_django ./dref_django
-RUN pip install --no-cache-dir '.[channels]' 'uvicorn[standard]>=0.30,<1'
+RUN pip install --no-cache-dir '.[channels]' 'uvicorn[standard]>=0.59,<1'
 
 # Volumes begin as what the image has at their place, so these belong to the user who will write there.
 RUN useradd --system --user-group --no-create-home dref \

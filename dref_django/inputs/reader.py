@@ -130,11 +130,11 @@ def _read_part(path: str, type_: Any, data: Any) -> Any:
             return _read_json_scalar(path, scalar, data)
         if isinstance(data, dict) and (members := members_of(kind)):
             return _read_record(path, kind, members, data)
-        if isinstance(data, dict) and origin is dict and args:
-            return {
-                _read_part(path + key_step(key), args[0], key): _read_part(path + key_step(key), args[1], item)
+        if isinstance(data, dict) and origin in (dict, frozendict) and args:
+            return origin(
+                (_read_part(path + key_step(key), args[0], key), _read_part(path + key_step(key), args[1], item))
                 for key, item in data.items()
-            }
+            )
         if isinstance(data, list) and origin in (list, set, frozenset, tuple) and args:
             has_fixed_length = origin is tuple and args[-1] is not Ellipsis
             types = args if has_fixed_length else [args[0]] * len(data)
@@ -212,7 +212,7 @@ def has_naive_time(value: Any) -> bool:
 def _has_part(value: Any, is_wanted: Callable[[Any], bool]) -> bool:
     """Whether `is_wanted` is true of the value, or of anything in its containers and records."""
     parts: Iterable[Any]
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         parts = value.items()
     elif isinstance(value, list | tuple | set | frozenset):
         parts = value
@@ -230,8 +230,8 @@ def with_zones(value: Any) -> Any:
         return value
     if isinstance(value, datetime):
         return from_current_timezone(value)
-    if isinstance(value, dict):
-        return dict(map(with_zones, value.items()))
+    if isinstance(value, dict | frozendict):
+        return type(value)(map(with_zones, value.items()))
     if members_of(type(value)):
         return assembled(type(value), with_zones(parts_of(type(value), value)))
     return type(value)(map(with_zones, value))

@@ -1,7 +1,6 @@
 """Takes dataclasses, NamedTuples, TypedDicts and msgspec Structs apart, and puts them together again."""
 
 import sys
-import types
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Union, get_args, get_origin
 
@@ -26,7 +25,7 @@ class Member(NamedTuple):
 def without_none(type_: Any) -> tuple[Any, bool]:
     """Returns `(X, True)` for `X | None` if X is a single type. Returns any other type with False."""
     type_ = unwrapped(type_)
-    if get_origin(type_) in (Union, types.UnionType):
+    if get_origin(type_) is Union:
         others = [arg for arg in get_args(type_) if arg is not type(None)]
         if len(others) == 1:
             return unwrapped(others[0]), True

@@ -32,7 +32,7 @@ class Counts(NamedTuple):
 class Tally:
     """Statistics of the live pages on one backend. Each field is changed and copied atomically, so needs no lock."""
 
-    pages: set[PageConnection] = field(default_factory=set)
+    pages: "set[PageConnection]" = field(default_factory=set)
     dropped: Counter[str] = field(default_factory=Counter)
     lag: float | None = None
     lagging: dict[object, str] = field(default_factory=dict)

@@ -18,7 +18,7 @@ lazy from .unit_of_work import UnitOfWork
 class Savepoint:
     """One `with transaction()` block: `outer` is None for the outermost; inner ones share its unit of work."""
 
-    unit: UnitOfWork
+    unit: "UnitOfWork"
     outer: Savepoint | None = None
     failed: bool = False
     is_open: bool = False

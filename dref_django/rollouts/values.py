@@ -3,7 +3,7 @@
 import enum
 import json
 from decimal import Decimal
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Any, Literal, Union, get_args, get_origin
 
 from dref_django.exceptions import InvalidValue, NotFound
@@ -42,7 +42,7 @@ def is_setting(ref: DRef[Any]) -> bool:
 
 
 def _is_scalar(type_: Any) -> bool:
-    if get_origin(type_) in (Union, UnionType):
+    if get_origin(type_) is Union:
         return all(each is NoneType or _is_scalar(each) for each in get_args(type_))
     if get_origin(type_) is not None:
         return get_origin(type_) is Literal

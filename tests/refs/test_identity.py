@@ -30,6 +30,15 @@ class TestRefsThemselves:
             visits.increment()
             assert copied(visits).increment() == 2
 
+    def test_copy_of_a_ref_without_a_default_reads(self):
+        with isolate():
+            DRef("motto").set("Welcome")
+            assert copy.deepcopy(DRef("motto")).get() == "Welcome"
+
+    def test_copy_of_a_change_has_its_value(self):
+        with isolate(), DRef("motto", default="Welcome").changes() as changes:
+            assert copy.deepcopy(next(changes)).value == "Welcome"
+
     def test_a_name_is_known_as_long_as_one_of_its_declarations_lives(self) -> None:
         first, second = Counter("declared twice"), Counter("declared twice")
         assert known_ref("declared twice") is first

@@ -199,7 +199,7 @@ def test_migration_waits_for_no_running_writer(make_database):
 
 
 def test_migration_adds_the_keys_that_a_restore_has_left_out(make_database):
-    new, database = make_database(), make_database(RELEASES[-1])
+    new, database = make_database(), make_database("3495104e")  # the last one without that migration
     new.migrate()
     database.sql("""
         ALTER TABLE dref_entry DROP CONSTRAINT dref_entry_pkey;

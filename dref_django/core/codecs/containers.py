@@ -1,4 +1,4 @@
-"""Converters of list, tuple, set, frozenset and dict.
+"""Converters of list, tuple, set, frozenset, dict and frozendict.
 
 A typed tuple or set is stored as a plain array (a set's in a stable order), since the type says what it is.
 """
@@ -23,7 +23,16 @@ def array_converter(title: str, kind: Any, item: Converter, encode: Callable[[ob
         return converter_of(title, {tuple: item.lower.each}, lifts, keeps)
     # str and int items are sorted by value, all others by their encoded bytes.
     order = None if item.lower.by_type in ({str: unchanged}, {int: unchanged}) else encode
+    if order is not None:
+        lifts = dict.fromkeys(_ARRAYS, lambda plain: kind(map(_hashable, item.lift.each(plain))))
     return converter_of(title, {kind: lambda value: sorted(item.lower.each(value), key=order)}, lifts, keeps)
+
+
+def _hashable(value: Any) -> Any:
+    """Restores the frozendicts in an item of a set. One whose type isn't declared is read as a dict."""
+    if type(value) is dict:
+        return frozendict({key: _hashable(item) for key, item in value.items()})
+    return tuple(map(_hashable, value)) if type(value) is tuple else value
 
 
 def fixed_tuple_converter(title: str, items: list[Converter]) -> Converter:
@@ -75,6 +84,12 @@ def dict_converter(title: str, keys: Converter, items: Converter, any_keys: bool
 
     lower, lift = converter(keys.lower, items.lower), converter(keys.lift, items.lift)
     return converter_of(title, {dict: lower}, {dict: lift}, {dict: keep} if items.keeps else {})
+
+
+def frozendict_converter(of_dict: Converter) -> Converter:
+    """Returns a converter that stores what `of_dict` stores, and reads it as a frozendict."""
+    lifts = dict.fromkeys(of_dict.lift.by_type, lambda plain: frozendict(of_dict.lift(plain)))
+    return converter_of(of_dict.title, of_dict.lower.by_type, lifts, of_dict.keeps)
 
 
 def _pairs_converter(title: str, keys: Converter, items: Converter) -> Converter:

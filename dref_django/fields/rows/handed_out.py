@@ -19,7 +19,7 @@ MAX_VALUES: Final = 8
 
 
 class _HandedOut(NamedTuple):
-    field: DRefField[Any]
+    field: "DRefField[Any]"
     value: Any
     data: Data
     """The value's encoding when the program got it."""

@@ -24,7 +24,7 @@ MAX_MARKERS: Final = 10_000
 class QueuedMarker(Job):
     write: Write
     """Safe to repeat, because it never replaces a marker."""
-    held: LockHandle
+    held: "LockHandle"
     is_forgotten: bool = False
     """Whether `forget()` was called. The marker is then deleted instead, because an attempt may have written it."""
     is_deleting: bool = False

@@ -13,7 +13,8 @@ class OrderPaid:
 
 
 orders = Log("orders", type=OrderPaid, keep=100_000, ttl=timedelta(days=7))
-notes: Log[str | None] = Log("notes", type=str | None)
+notes = Log("notes", type=str | None)
+assert_type(notes, Log[str | None])
 assert_type(Log("anything"), Log[Any])
 
 

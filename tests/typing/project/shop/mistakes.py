@@ -27,5 +27,7 @@ def wrong_types(article: Article) -> None:
     clicks.increment() + 1  # error: mypy pyright
     article.views.toggle()  # error: mypy pyright
     article.views = "many"  # error: mypy pyright
+    article.note.get().upper()  # error: mypy pyright
+    article.state.set("gone")  # error: mypy pyright
     report().upper()  # error: mypy pyright
     Limits(percents=1)  # error: mypy pyright

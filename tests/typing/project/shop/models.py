@@ -1,6 +1,6 @@
 """Models with ref fields, beside what a project has already: a manager and a queryset of its own."""
 
-from typing import ClassVar, assert_type
+from typing import ClassVar, Literal, assert_type
 
 from django.db import models
 from django.db.models import F
@@ -28,8 +28,14 @@ class Article(models.Model):
     featured = DRefFlagField(_("featured"), default=False)
     reactions = DRefField(_("reactions"), default=dict, type=dict[str, int])
     labels: DRefField[list[str]] = DRefField(verbose_name=_("labels"), default=list)
+    note = DRefField(default=None, type=str | None)
+    state = DRefField(default="draft", type=Literal["draft", "live"])
 
     objects: ClassVar[DRefManager[Article]] = DRefManager()
+
+
+assert_type(Article().note.get(), str | None)
+assert_type(Article().state.get(), Literal["draft", "live"])
 
 
 class Order(FencedModel):

@@ -1,7 +1,7 @@
 """Refs of every kind, as the documentation shows them."""
 
 from dataclasses import dataclass
-from typing import Any, assert_type
+from typing import Any, Literal, assert_type
 
 from django.dispatch import receiver
 
@@ -48,7 +48,10 @@ names = DRef("names", default=lambda: ["ada"])
 later: DRef[list[str]] = DRef("later", list)
 anything = DRef[object]("anything")
 greeting = DRef("greeting", type=str)
-perhaps: DRef[Limits | None] = DRef("perhaps", default=None, type=Limits | None)
+perhaps = DRef("perhaps", default=None, type=Limits | None)
+assert_type(perhaps.get(), Limits | None)
+assert_type(DRef("motto", type=str | None).get(), str | None)
+assert_type(DRef("theme", default="dark", type=Literal["light", "dark"]).get(), Literal["light", "dark"])
 one_price: DRef[float] = DRef("price", default=0.5)
 
 

@@ -6,20 +6,20 @@ from typing import Any, Final
 from django import template
 from django.utils.safestring import SafeString
 
-from dref_django.backends import settings as conf
 from dref_django.core.parsing import as_seconds
-from dref_django.refs.ref import DRef
-from dref_django.series.series import Series
+lazy from dref_django.backends import settings as conf
+lazy from dref_django.refs.ref import DRef
+lazy from dref_django.series.series import Series
 
-from .elements import shown, warn_once
-from .series_charts import series_chart, series_or_same
+lazy from .elements import shown, warn_once
+lazy from .series_charts import series_chart, series_or_same
 
 _WINDOW: Final = re.compile(r"\s*(?=[\d.]*[1-9])\d+(\.\d+)?\s*(ms|[smhdwy]|)\s*")
 """The durations that `seconds` in dref-chart.js can parse."""
 _OF_SERIES: Final = ("kind", "of", "step")
 
 
-def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> SafeString:
+def dref_chart(ref: "DRef[Any] | Series | str", *more: Any, **options: Any) -> SafeString:
     """Draws a chart of one or more `Series`, or of a ref, and keeps it up to date: `{% dref_chart revenue %}`.
 
     For a series, it shows the last `window` (default "24h"), with `kind="lines"` or `kind="bars"`. `of` is the

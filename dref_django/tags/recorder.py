@@ -9,10 +9,10 @@ from django.template import Context
 from django.templatetags.static import static
 from django.utils.html import format_html
 
-from dref_django.refs.shared_html import is_in_cached_fragment
+lazy from dref_django.refs.shared_html import is_in_cached_fragment
 
-from .elements import attributes_of
 from .render_cache import once_per_render
+lazy from .elements import attributes_of
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:

@@ -146,3 +146,13 @@ def is_record(node):
     if not isinstance(node, ast.ClassDef):
         return False
     return re.search("dataclass|NamedTuple|TypedDict", " ".join(map(ast.unparse, node.decorator_list + node.bases)))
+
+
+def test_plain_block_loads_no_ref():
+    """Django imports each app's tags with the first template. `simple_tag()` evaluates a tag's annotations."""
+    program = """
+settings.STATIC_URL = "/static/"
+django.template.Template("{% load dref %}{% dref_block %}Hello{% enddref_block %}").render(django.template.Context())
+print([name for name in ("refs.base", "logs.log", "series.series") if f"dref_django.{name}" in sys.modules])
+"""
+    assert run(SETUP + program) == "[]"

@@ -15,7 +15,7 @@ from dref_django.live.rendering import filters
 from dref_django.live.rendering.parts import Part, paths_of, steps_of, whole_of
 from dref_django.live.sources.changed import changed_of
 from dref_django.live.sources.charts import series_of
-from dref_django.live.sources.flags import flag_of
+from dref_django.live.sources.flag_names import flag_of
 from dref_django.live.sources.rooms import room_of
 
 MAX_SPELLINGS: Final = 32

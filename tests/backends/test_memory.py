@@ -32,7 +32,6 @@ def strike_at(step: int, backend: MemoryBackend, commands: list[Command]) -> boo
         return trace
 
     before = sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 traces bytecodes only if a frame asked for it before
     sys.settrace(trace)
     try:
         backend.execute(commands)

@@ -3,8 +3,10 @@
 `THOROUGH=1` runs each server on every backend, and adds gunicorn's threads.
 """
 
+import gzip
 import http.client
 import itertools
+import zlib
 from contextlib import closing, contextmanager
 
 import pytest
@@ -39,7 +41,7 @@ class StreamingServer(WebServer):
         """Yields the response, and then disconnects."""
         with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)) as connection:
             url = f"/{self._protocol}/{view}/?user={user}&then={then}&words={words}"
-            connection.request("GET", url, headers={"Accept-Encoding": "gzip"})  # the answer must stay uncompressed
+            connection.request("GET", url, headers={"Accept-Encoding": "gzip"})
             with connection.getresponse() as response:
                 assert response.status == 200, self.log_tail(60)
                 yield response
@@ -48,14 +50,21 @@ class StreamingServer(WebServer):
         return self.get(f"/state/?user={user}")
 
 
+def first_bytes(response, count):
+    text, stream = b"", zlib.decompressobj(31)
+    while len(text) < count and (chunk := response.read1()):
+        text += stream.decompress(chunk)
+    return text[:count]
+
+
 def read_to_the_end(server, view, user):
     with server.answer(view, user, "end") as response:
-        assert response.read() == b"word" * 3
+        assert gzip.decompress(response.read()) == b"word" * 3
 
 
 def stop_in_the_middle(server, view, user, words=1):
     with server.answer(view, user, "more", words) as response:
-        assert response.read(8) == b"word" * 2
+        assert first_bytes(response, 8) == b"word" * 2
         state = server.state(user)
         if view == "guarded":
             assert state["permits"] == 1

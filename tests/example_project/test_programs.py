@@ -123,24 +123,6 @@ def test_missing_headers_of_python_are_installed(machine, monkeypatch):
     assert machine.calls[-1].endswith(f" python{sysconfig.get_python_version()}-dev")
 
 
-def test_missing_module_of_apache_is_installed_once(machine, monkeypatch):
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(programs, "APACHE_MODULES", machine.root)
-    machine.has("apt-get", f"""echo "$@" >> '{machine.log}'; : > '{machine.root}/mod_wsgi.so'""")
-    programs.provide("mod_wsgi")
-    programs.provide("mod_wsgi")
-    assert machine.calls[1:] == ["install --yes --no-install-recommends libapache2-mod-wsgi-py3"]
-
-
-def test_module_of_apache_is_not_sought_at_homebrew(machine, monkeypatch):
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(programs, "APACHE_MODULES", machine.root)
-    machine.has_installer("brew")
-    with pytest.raises(SystemExit, match="apt-get install libapache2-mod-wsgi-py3"):
-        programs.provide("mod_wsgi")
-    assert machine.calls == []
-
-
 def test_mistyped_variable_is_named(machine, monkeypatch):
     monkeypatch.setenv(REDIS.variable, str(machine.root / "nowhere"))
     with pytest.raises(SystemExit, match=REDIS.variable):

@@ -57,7 +57,7 @@ def create_any_case(site):
         try:
             connection.execute(ANY_CASE)
         except psycopg.errors.FeatureNotSupported:
-            pytest.skip("this server was built without ICU, as conda-forge's PostgreSQL 14 is")
+            pytest.skip("this server was built without ICU")
 
 
 def declare(site, field, table="shop_tag"):

@@ -92,7 +92,7 @@ def _start_timer(chance: random.Random) -> None:
 def test_no_lock_stays_behind_and_none_is_granted_twice(backend: Backend, limits: Limits) -> None:
     critical = lock("critical")
     held = critical.acquire()
-    # This starts the threads that locks need. Python 3.11 would wait for ever for one that was struck as it starts.
+    # This starts the threads that locks need.
     with suppress(LockTimeout):
         lock("critical", timeout=0.01).acquire()
     granted: list[int] = []
@@ -108,7 +108,7 @@ def test_no_lock_stays_behind_and_none_is_granted_twice(backend: Backend, limits
                     pass
                 decorated(number % 5)
                 granted.append(lock("critical", ttl=1, timeout=0).acquire().token)
-        time.sleep(0)  # Python 3.14 may deliver a thread's exception only after the loop has seen it counted
+        time.sleep(0)  # Python may deliver a thread's exception only after the loop has seen it counted
 
     for number in range(LIMITS):
         try:

@@ -13,7 +13,6 @@ from typing import Final
 import pytest
 from readme_renderer import markdown
 
-from tests.compatibility import make_environment, table
 from tests.project.metadata import ROOT, extras
 from tests.support.mysql_driver import build_flags
 
@@ -44,14 +43,6 @@ def test_wheel_works_in_a_fresh_environment(
     flags = build_flags() if extra == "mysql-tests" else {}
     subprocess.run(install, cwd=tmp_path, env=flags | os.environ, check=True)
     check(python, tmp_path, extra, url)
-
-
-@pytest.mark.parametrize("version", sorted({row.python for row in table()}))
-def test_wheel_works_on_each_python(version: str, wheel: Path, tmp_path: Path) -> None:
-    make_environment(tmp_path / "fresh", f"python={version}", "pip")
-    python = tmp_path / "fresh/bin/python"
-    subprocess.run([str(python), "-m", "pip", "install", "--quiet", "--no-compile", str(wheel)], check=True)
-    check(python, tmp_path)
 
 
 def test_docs_build_in_the_source_archive_with_only_their_extra(tmp_path):

@@ -1,4 +1,4 @@
-"""What differs on Windows. `make windows` runs these tests there, and most of them also run on POSIX."""
+"""What differs on Windows. `tests/windows.py` runs these tests there, and most of them also run on POSIX."""
 
 import errno
 import io
@@ -150,7 +150,7 @@ def test_ctrl_c_ends_a_wait():
 
 @only_windows
 def test_freezegun_moves_neither_timeouts_nor_the_background_loop():
-    import freezegun  # only `make windows` and `make ecosystem` install it
+    import freezegun  # only `tests/windows.py` and `make ecosystem` install it
 
     loop, began = event_loop.get_loop(), clock()
     with freezegun.freeze_time("2020-01-01"):

@@ -175,7 +175,7 @@ for number in range(int(next(orders()))):
 FORKING = """
 import atexit, os, warnings
 from tests.support.processes import no_threads
-atexit.register(no_threads().__enter__)  # as Python 3.12.0 and 3.12.1 do it
+atexit.register(no_threads().__enter__)
 warnings.simplefilter("ignore", DeprecationWarning)
 revenue = Series("revenue", {"10s": "1h", "1m": "1d", "1h": "90d"}, flush_interval=3600)
 revenue.add(5)

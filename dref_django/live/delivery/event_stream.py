@@ -21,7 +21,7 @@ def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:
     response = StreamingHttpResponse(_Content(texts), content_type="text/event-stream")
     response["Cache-Control"] = "no-store"
     response["X-Accel-Buffering"] = "no"  # nginx
-    response["Content-Encoding"] = "identity"  # GZipMiddleware would gzip each event alone; browsers read only one
+    response["Content-Encoding"] = "identity"  # GZipMiddleware would keep a compressor for each open page
     return response
 
 

@@ -56,7 +56,7 @@ def limited(seconds):
     finally:
         limit(0)
 with lock("first"):
-    pass  # starts our threads: Python 3.11 may wait for ever for a thread that is struck as it starts
+    pass  # starts our threads
 chance, struck = random.Random(7), 0
 while struck < {limits}:
     try:

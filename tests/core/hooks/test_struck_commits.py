@@ -37,7 +37,7 @@ def database(driver, request, tmp_path):
 def test_no_hook_outlives_its_transaction(driver, database):
     command = [sys.executable, "-m", "tests.core.hooks.struck_commits", driver, json.dumps(database)]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False)
-    # psycopg2 prints and drops a KeyboardInterrupt while it decodes an error. Python 3.14 then exits by that signal.
+    # psycopg2 prints and drops a KeyboardInterrupt while it decodes an error. Python then exits by that signal.
     assert done.returncode == 0 or (driver, done.returncode) == ("psycopg2", -signal.SIGINT)
     paces = json.loads(done.stdout)
     print(paces)

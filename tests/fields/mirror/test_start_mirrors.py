@@ -9,7 +9,7 @@ from tests.support.servers import HasUrl
 
 PROGRAM = """
 import os, signal, sys, time, warnings
-# The child inherits the connection of the parent's flusher, and must not close it. From 3.13 on Python warns of that.
+# The child inherits the connection of the parent's flusher, and must not close it. Python warns of that.
 os.register_at_fork(after_in_child=lambda: warnings.filterwarnings("ignore", "unclosed database"))
 import django
 from django.conf import settings

@@ -34,8 +34,9 @@ class Article(models.Model):
     objects: ClassVar[DRefManager[Article]] = DRefManager()
 
 
-assert_type(Article().note.get(), str | None)
-assert_type(Article().state.get(), Literal["draft", "live"])
+def unions_and_literals(article: Article) -> None:
+    assert_type(article.note.get(), str | None)
+    assert_type(article.state.get(), Literal["draft", "live"])
 
 
 class Order(FencedModel):

@@ -49,9 +49,9 @@ later: DRef[list[str]] = DRef("later", list)
 anything = DRef[object]("anything")
 greeting = DRef("greeting", type=str)
 perhaps = DRef("perhaps", default=None, type=Limits | None)
-assert_type(perhaps.get(), Limits | None)
-assert_type(DRef("motto", type=str | None).get(), str | None)
-assert_type(DRef("theme", default="dark", type=Literal["light", "dark"]).get(), Literal["light", "dark"])
+assert_type(perhaps, DRef[Limits | None])
+assert_type(DRef("motto", type=str | None), DRef[str | None])
+assert_type(DRef("theme", default="dark", type=Literal["light", "dark"]), DRef[Literal["light", "dark"]])
 one_price: DRef[float] = DRef("price", default=0.5)
 
 

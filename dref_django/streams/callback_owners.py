@@ -1,17 +1,23 @@
 """Resets the callback thread whenever it passes from one of the project's callbacks to another.
 
-So no callback inherits another's tenant or language, while a project's only callback keeps what it has activated.
+So no callback inherits another's tenant, language or context variables, while a project's only callback keeps what it
+has activated.
 """
 
 import weakref
 from collections.abc import Callable
+from contextvars import Context
 from dataclasses import dataclass
 from types import MethodType
 from typing import Any
 
+from dref_django.core.concurrency.clients import current_clients, reuse_clients
 from dref_django.core.concurrency.leftovers import reset_thread
+from dref_django.core.process import lifecycle
 
 _last_owner: Callable[[], object] | None = None
+_context = Context()
+"""The context variables of the last owner."""
 
 
 @dataclass(frozen=True)
@@ -32,12 +38,17 @@ def internal(function: Callable[..., Any]) -> Owned:
 
 def call_as_owner(callback: Callable[..., Any], *args: Any) -> Any:
     """Calls a callback, after resetting the thread if another owner used it last. Runs on the callback thread."""
-    global _last_owner
+    global _last_owner, _context
     owner = callback.owner if type(callback) is Owned else callback
-    if owner is not None and not _was_last(owner):
-        reset_thread()
+    if owner is None:
+        return callback(*args)
+    if not _was_last(owner):
+        clients = _context.copy().run(current_clients)  # a copy, because `dref_changed` nests these calls
+        _context = Context()
+        _context.run(reuse_clients, clients)
+        _context.run(reset_thread)
         _last_owner = _reference_to(owner)
-    return callback(*args)
+    return _context.run(callback, *args)
 
 
 def _was_last(owner: object) -> bool:
@@ -56,3 +67,12 @@ def _reference_to(owner: object) -> Callable[[], object]:
         return weakref.ref(owner)
     except TypeError:  # it has __slots__
         return lambda: owner
+
+
+def _after_fork() -> None:
+    global _last_owner, _context
+    _last_owner = None
+    _context = Context()  # the parent's thread may be inside the old one, which no other thread could then enter
+
+
+lifecycle.register(lifecycle.Stage.STREAMS, after_fork=_after_fork)

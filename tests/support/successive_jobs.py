@@ -1,4 +1,4 @@
-"""Each of `KINDS` runs two functions as unrelated jobs on one thread, and returns the result of the second."""
+"""Each of `KINDS` runs two functions as unrelated jobs, one after the other, and returns the result of the second."""
 
 import queue
 import threading

@@ -4,10 +4,13 @@ import io
 import queue
 import threading
 from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 
 import pytest
+from django.core.cache import caches
 from django.core.management import call_command
 from django.db import connection
+from django.tasks import task_backends
 from django.urls import get_urlconf, set_urlconf
 from django.utils import timezone, translation
 
@@ -18,7 +21,7 @@ from dref_django.rollouts.flag import on_flag_change
 from dref_django.schedules.background import stop_schedules
 from tests.support.own_logs import empty_store, own_logs  # noqa: F401
 from tests.support.patience import PATIENCE
-from tests.support.successive_jobs import KINDS
+from tests.support.successive_jobs import KINDS, as_schedules
 
 pytestmark = pytest.mark.usefixtures("empty_store", "own_schedules")
 
@@ -37,6 +40,26 @@ def active():
 @pytest.mark.parametrize("kind", KINDS)
 def test_job_starts_with_the_defaults(kind, settings):
     assert KINDS[kind](activate, active) == (settings.LANGUAGE_CODE, settings.TIME_ZONE, None, [])
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_job_inherits_no_context_variable_but_reuses_the_clients(kind):
+    customer = ContextVar("customer", default=None)
+    clients = []
+
+    def first():
+        customer.set("acme")
+        clients.append((caches["default"], task_backends["default"]))
+
+    def second():
+        return customer.get(), (caches["default"], task_backends["default"]) == clients[0]
+
+    assert KINDS[kind](first, second) == (None, True)
+
+
+def test_run_of_a_schedule_inherits_no_thread_local():
+    local = threading.local()
+    assert as_schedules(lambda: vars(local).update(customer="acme"), lambda: vars(local)) == {}
 
 
 def activating_once(languages):

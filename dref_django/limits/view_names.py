@@ -2,27 +2,41 @@
 
 All processes must compute the same name, and a deploy should keep it, so it has no rate, line number or memory address.
 Where different limits would get one name, the later ones are numbered in the order of their declaration. The order of
-requests differs between processes, so it is never used: limits that only it could tell apart share a name, and a
-warning is logged.
+requests differs between processes, so it is never used: limits that only it could tell apart raise an error.
 """
 
 import inspect
-import logging
 from collections import Counter
 from collections.abc import Callable, Hashable
 from functools import partial
 from hashlib import blake2b
-from types import FrameType
-from typing import Any, Final
+from itertools import count
+from types import FrameType, FunctionType
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
 
 from dref_django.backends.named import LONGEST_NAME
 from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.process import lifecycle
 
-logger = logging.getLogger("dref_django")
+
+class Origin(NamedTuple):
+    """A call of `limit()`. Calls in one function have one `place`, because they may choose the rate of one limit."""
+
+    place: str
+    using: str
+    periods: list[int]
+
+
+def place_of(frame: FrameType) -> str:
+    """Returns the file and first line of the function that runs in `frame`, or the current line of a module."""
+    code = frame.f_code
+    line = frame.f_lineno if code.co_name == "<module>" else code.co_firstlineno
+    return f"{code.co_filename}:{line}"
+
 
 type Numbers = dict[str, dict[Hashable, int]]
 """For each default name, the sequence number (1, 2, ...) of each limit that has asked for that name."""
@@ -31,27 +45,40 @@ _numbers: Final[Numbers] = {}
 _numbers_of_classes: Final[WeakKeyDictionary[type, Numbers]] = WeakKeyDictionary()
 _imports: Final[dict[object, tuple[object, Counter[str]]]] = {}
 """For each module, the spec of its last import, and how often that import has asked for each name."""
-_warned: Final[set[str]] = set()
+_class_paths: Final[WeakKeyDictionary[type, str]] = WeakKeyDictionary()
+_declarations: Final = count(1)
+_origins: Final[dict[tuple[str, str, int], Origin]] = {}
+"""The first limit that a request has applied, by its name, backend and period. Each period has its own counts."""
 _mutex = new_mutex()
 
 
-def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options: Hashable, caller: FrameType) -> str:
+def default_name(
+    view: Callable[..., Any], by: str | Callable[..., Any], options: Hashable, origin: Origin, caller: FrameType
+) -> str:
     """Returns the name for a view's `@limit` that has no `name=`, such as "shop.views.login:ip".
 
-    `method_decorator` applies `@limit` anew for each request, so a method's limits are told apart by their `options`.
+    `method_decorator` applies `@limit` anew for each request, so a method's limits are told apart by their `options`
+    and by their place among its decorators.
     """
     name = f"{_path(view)}:{by if isinstance(by, str) else _path(by).rpartition('.')[2]}"
     if (owner := _class_of_method(view)) is not None:
-        number = _number_in_class(name, owner, options)
+        name = name.replace(_path(owner), _numbered_path(owner), 1)
+        number = _number_in_class(name, owner, (options, _depth(view)))
     elif (module := _running_module(caller)) is not None:
         number = _number_in_module(name, module)
     else:
         number = 0
-        _warn(name, "is applied during a request")
+        _reserve(name, origin)
     name += "" if number == 1 else f"#{number}"
     if len(name) > LONGEST_NAME:
         name = f"{blake2b(name.encode(), digest_size=4).hexdigest()}~{name[9 - LONGEST_NAME :]}"
     return name
+
+
+def note_declaration(dummy: Any, caller: FrameType) -> None:
+    """Numbers a use of `method_decorator`, which copies the attributes of its `dummy` function to the method."""
+    if _running_module(caller) is not None:
+        dummy.dref_limit_declaration = next(_declarations)
 
 
 def innermost(view: Any) -> Any:
@@ -65,6 +92,41 @@ def _class_of_method(view: Any) -> type | None:
     if isinstance(inner, partial) and hasattr(inner, "__wrapped__") and inspect.ismethod(inner.func):
         return type(inner.func.__self__)
     return None
+
+
+def _depth(view: Any) -> int:
+    """Returns the number of decorators around a view."""
+    wrappers: list[object] = []
+    inspect.unwrap(view, stop=wrappers.append)
+    return len(wrappers)
+
+
+def _numbered_path(owner: type) -> str:
+    """Returns the dotted path of a class, with "#2" etc. if earlier classes with that path have limits of their own."""
+    if owner not in _class_paths:
+        path = _path(owner)
+        declarations = {_last_declaration(each) for each in _relatives(owner) if _path(each) == path}
+        own = _last_declaration(owner)
+        earlier = sum(0 < each < own for each in declarations)
+        _class_paths[owner] = f"{path}#{earlier + 1}" if earlier else path
+    return _class_paths[owner]
+
+
+def _relatives(owner: type) -> set[type]:
+    """Returns all classes that share a base class with `owner`, other than `object`."""
+    found: set[type] = set()
+    waiting = list(owner.__mro__[:-1])
+    while waiting:
+        if (each := waiting.pop()) not in found:
+            found.add(each)
+            waiting += type.__subclasses__(each)
+    return found
+
+
+def _last_declaration(owner: type) -> int:
+    """Returns the highest number that `note_declaration` has given to a method of the class, or 0."""
+    methods = [each for base in owner.__mro__ for each in list(vars(base).values()) if type(each) is FunctionType]
+    return max((getattr(each, "dref_limit_declaration", 0) for each in methods), default=0)
 
 
 def _number_in_module(name: str, module: dict[str, Any]) -> int:
@@ -81,13 +143,8 @@ def _number_in_module(name: str, module: dict[str, Any]) -> int:
 
 def _number_in_class(name: str, owner: type, options: Hashable) -> int:
     with _mutex:
-        own = _numbers_of_classes.setdefault(owner, {})
-        has_namesake = name not in own and any(name in others for others in _numbers_of_classes.values())
-        numbers = own.setdefault(name, {})
-        number = numbers.setdefault(options, len(_numbers.get(name, ())) + len(numbers) + 1)
-    if has_namesake:
-        _warn(name, "is in a method_decorator of several classes with one name")
-    return number
+        numbers = _numbers_of_classes.setdefault(owner, {}).setdefault(name, {})
+        return numbers.setdefault(options, len(_numbers.get(name, ())) + len(numbers) + 1)
 
 
 def _running_module(frame: FrameType | None) -> dict[str, Any] | None:
@@ -105,15 +162,14 @@ def _running_module(frame: FrameType | None) -> dict[str, Any] | None:
     return None if frame is None else frame.f_globals
 
 
-def _warn(name: str, why: str) -> None:
-    if name not in _warned:
-        _warned.add(name)
-        logger.warning(
-            "dref: the limit of %r %s, so it shares its counts with others like it. Give @limit a name.",
-            name,
-            why,
-            extra={"dref_event": "limit_unnamed"},
-        )
+def _reserve(name: str, origin: Origin) -> None:
+    for period in origin.periods:
+        first = _origins.setdefault((name, origin.using, period), origin)
+        if first.place != origin.place:
+            raise ImproperlyConfigured(
+                f"The limits at {first.place} and {origin.place} would share their counts, because both are applied "
+                f"to {name!r} during a request. Give each its own name=, or both the same to share them."
+            )
 
 
 def _path(view: Any) -> str:

@@ -13,7 +13,7 @@ def own_limits(monkeypatch):
     monkeypatch.setattr("dref_django.limits.limit._declared", Registry())
     monkeypatch.setattr("dref_django.limits.view_names._numbers", {})
     monkeypatch.setattr("dref_django.limits.view_names._numbers_of_classes", weakref.WeakKeyDictionary())
-    monkeypatch.setattr("dref_django.limits.view_names._warned", set())
+    monkeypatch.setattr("dref_django.limits.view_names._origins", {})
     monkeypatch.setattr(addresses, "_in_a_row", 0)
 
 

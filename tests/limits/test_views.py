@@ -8,6 +8,7 @@ from types import ModuleType
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
+from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpResponse, JsonResponse
 from django.test import AsyncClient, Client
 from django.urls import path
@@ -20,7 +21,6 @@ from django.views.generic import RedirectView
 from dref_django import Limit, limit
 from dref_django.limits import catalog
 from dref_django.limits.limit import declared_limits
-from tests.limits.conftest import logged
 from tests.support.kinds import installed, make
 
 pytestmark = pytest.mark.usefixtures("clock")
@@ -205,9 +205,9 @@ class TestDefaultNames:
 
     def test_stacked_limits_count_a_request_once_each(self, route):
         stacked = method_decorator([limit("2/m"), limit("3/m"), limit("4/m", by="everybody")], "get")
-        route(limit("2/m")(limit("3/m")(plain)), stacked(class_of(False)).as_view())
+        route(limit("2/m")(limit("3/m")(plain)), stacked(type("Stacked", (class_of(False),), {})).as_view())
         assert codes(0, 0, 0, 1, 1, 1) == [200, 200, 429] * 2
-        assert names() == ["Page.get:everybody", "Page.get:ip", "Page.get:ip#2", "plain:ip", "plain:ip#2"]
+        assert names() == ["Stacked.get:everybody", "Stacked.get:ip", "Stacked.get:ip#2", "plain:ip", "plain:ip#2"]
 
     def test_a_view_that_is_decorated_for_each_request_is_limited(self, route):
         def view(request):
@@ -216,7 +216,7 @@ class TestDefaultNames:
         route(view)
         assert codes(0, 0) == [302, 429]
 
-    def test_views_of_one_factory_do_not_share_counts(self, route, caplog):
+    def test_views_of_one_factory_do_not_share_counts(self, route):
         def function_for(word):
             return limit("1/m")(lambda request: HttpResponse(word))
 
@@ -229,7 +229,6 @@ class TestDefaultNames:
         route(*(factory(word) for factory in factories for word in "ab"))
         assert codes(*range(8)) == [200] * 8
         assert codes(*range(8)) == [429] * 8
-        assert not logged(caplog, "limit_unnamed")
 
     def test_a_urlconf_that_a_request_imports_keeps_its_counts_when_reloaded(self, settings, tmp_path, monkeypatch):
         (tmp_path / "limited_urls.py").write_text(
@@ -245,19 +244,56 @@ class TestDefaultNames:
         finally:
             sys.modules.pop("limited_urls", None)
 
-    def test_what_a_request_brings_makes_no_new_limit(self, route, caplog):
+    def test_what_a_request_brings_makes_no_new_limit(self, route):
         route(lambda request: limit("1/m")(partial(plain, word=request.GET["word"]))(request))
         assert codes("0?word=a", "0?word=b", "0?word=c") == [200, 429, 429]
-        (warning,) = logged(caplog, "limit_unnamed")
-        assert "Give @limit a name" in warning
 
-    def test_classes_that_only_requests_could_tell_apart_are_reported(self, route, caplog):
-        route(*(class_of(False, method_decorator(limit("1/m"))).as_view() for _ in range(2)))
-        assert codes(0, 1, 1) == [200, 429, 429]
-        (warning,) = logged(caplog, "limit_unnamed")
-        assert "Page.get:ip" in warning
+    def test_two_functions_that_limit_one_view_during_requests_must_name_their_limits(self, route):
+        route(
+            lambda request: limit("1/m")(plain)(request, "a"),
+            lambda request: limit("1/h")(plain)(request, "b"),  # another period has other counts
+            lambda request: limit("5/m")(plain)(request, "c"),
+        )
+        assert codes(0, 1, 0, 1) == [200, 200, 429, 429]
+        with pytest.raises(ImproperlyConfigured, match=r"test_views.py:\d+ and .*Give each its own name="):
+            codes(2)
 
-    def test_limits_of_one_method_that_differ_only_in_their_keys(self, route, caplog):
+    def test_one_function_may_choose_the_rate_for_each_request(self, route):
+        def view(request):
+            guard = limit("3/m") if "pro" in request.GET else limit("1/m")
+            return guard(plain)(request)
+
+        route(view)
+        assert codes(0, 0, "0?pro") == [200, 429, 200]
+
+    @pytest.mark.parametrize(("name", "order"), [("Forward", [0, 1]), ("Backward", [1, 0])])
+    def test_classes_of_one_factory_are_numbered_whatever_the_order_of_requests(self, route, name, order):
+        unlimited, *pages = [type(name, (class_of(False),), {}) for _ in range(3)]
+        route(*(method_decorator(limit("1/m"), "get")(page).as_view() for page in pages), unlimited.as_view())
+        assert codes(order[0]) == [200]
+        assert names() == [[f"{name}.get:ip", f"{name}#2.get:ip"][order[0]]]
+        assert codes(order[1], 0, 1) == [200, 429, 429]
+
+    def test_class_that_is_made_for_each_request_is_limited(self, route):
+        def view(request):
+            page = class_of(False, method_decorator(limit("1/m")))
+            return page.as_view()(request)
+
+        route(view)
+        assert codes(0, 0) == [200, 429]
+
+    @pytest.mark.parametrize("is_list", [True, False])
+    def test_limits_of_one_method_that_one_function_makes(self, route, is_list):
+        def per(field):
+            return limit("1/m", by=lambda request: request.GET[field])
+
+        def in_turn(method):
+            return method_decorator(per("sender"))(method_decorator(per("recipient"))(method))
+
+        route(class_of(False, method_decorator([per("sender"), per("recipient")]) if is_list else in_turn).as_view())
+        assert codes("0?sender=a&recipient=b", "0?sender=b&recipient=a", "0?sender=a&recipient=c") == [200, 200, 429]
+
+    def test_limits_of_one_method_that_differ_only_in_their_keys(self, route):
         def field(name):
             return lambda request: request.GET.get(name)
 
@@ -267,7 +303,6 @@ class TestDefaultNames:
         guards = [limit("1/m", by=field("user")), limit("1/m", by=field("mail")), anew_for_each_request]
         route(class_of(False, method_decorator(guards)).as_view())
         assert codes(0) + codes("0?user=a&mail=b") == [200, 429]
-        assert not logged(caplog, "limit_unnamed")
 
     def test_long_ones_are_shortened(self, route):
         route(*(limit("1/m")(type(first + "x" * 200, (class_of(False),), {})).as_view() for first in "AB"))

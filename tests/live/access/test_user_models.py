@@ -51,12 +51,29 @@ def test_flag_for_staff_and_groups_is_answered(member, rf):
     assert flag.on(request) is hasattr(member, "is_staff")
 
 
-@pytest.mark.parametrize(("username", "shown"), [("ann", "ann"), (42, 42), (UUID(int=7), str(UUID(int=7)))])
+@pytest.mark.parametrize(("username", "shown"), [("ann", "ann"), ("ann1990", "ann1990"), (42, "42")])
 def test_username_of_any_type_is_listed_in_a_room(username, shown):
     room = Presence("room")
     room.join(*Policy().member(User(pk=1, username=username), "room"))
     assert room.list() == {"1": {"name": shown}}
     room.leave("1")
+
+
+@pytest.mark.parametrize(
+    "login", ["ann@example.com", "+4915112345678", "(555) 123-4567", "tel_5551234567", 5551234567, UUID(int=7)]
+)
+def test_login_that_may_be_an_address_or_a_number_is_not_listed(login):
+    for first_name, shown in (("Ann", "Ann"), ("", ""), (str(login), ""), ("ann@example.org", "")):
+        assert Policy().member(User(pk=1, username=login, first_name=first_name), "room") == ("1", {"name": shown})
+
+
+def test_login_in_another_field_is_not_listed_even_as_a_key():
+    user = User(pk="AB-12", first_name="Ann")
+    user.USERNAME_FIELD = "pk"
+    key, data = Policy().member(user, "room")
+    assert data == {"name": "Ann"}
+    assert "AB-12" not in key
+    assert key == Policy().member(user, "other room")[0] != ""
 
 
 def test_guests_do_not_share_a_name_in_a_room():

@@ -1,4 +1,4 @@
-"""Finds the original method for a wrapper that replaces it on one class, such as a project's model."""
+"""Finds what a wrapper replaces on one class, such as a project's model or middleware."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,3 +15,10 @@ def unwrapped(cls: Any, name: str) -> Callable[..., Any]:
         return getattr(super(cls, self), name)(*args, **kwargs)
 
     return own or inherited
+
+
+def is_kind_of(middleware: object, name: str) -> bool:
+    """Whether a middleware has the hooks of Django's class `name`. Some packages ship a copy, and not a subclass."""
+    if not hasattr(middleware, "process_request") or not hasattr(middleware, "process_response"):
+        return False
+    return any(base.__name__ == name for base in getattr(middleware, "__mro__", ()))

@@ -1,0 +1,61 @@
+"""Makes model instances remember what they have loaded or saved for some columns, through Django's signals."""
+
+import hashlib
+from functools import cache
+from typing import Any, Final
+
+from django.db.models import Model
+from django.db.models.signals import class_prepared, post_init, post_save
+
+_STATE: Final = "dref_stored"
+"""The attribute of an instance's `_state` that maps each column's `attname` to its snapshot."""
+
+_columns: Final[dict[type[Model], set[str]]] = {}
+
+
+def remember(model: type[Model], name: str) -> None:
+    """Makes the instances of a model, its proxies and its children remember the stored value of the field `name`."""
+    _columns.setdefault(model, set()).add(name)
+    _fields.cache_clear()
+    class_prepared.connect(_connect)
+    _connect(model)
+
+
+def is_unchanged(row: Model, attname: str) -> bool:
+    """Whether the instance has the value that it has loaded or saved. `refresh_from_db()` counts as a change."""
+    stored = getattr(row._state, _STATE, {})
+    if attname not in stored:
+        return False
+    now = _snapshot(getattr(row, attname))
+    return stored[attname] is now or (stored[attname] == now) is True  # an array compares its items
+
+
+def _connect(sender: type[Model], **_: object) -> None:
+    if issubclass(sender, tuple(_columns)):
+        post_init.connect(_take_snapshots, sender)
+        post_save.connect(_take_snapshots, sender)
+        for child in sender.__subclasses__():
+            _connect(child)
+
+
+@cache
+def _fields(model: type[Model]) -> dict[str, str]:
+    """Maps the `attname` of each remembered column to its field's name."""
+    names = {name for base in model.__mro__ for name in _columns.get(base, ())}
+    return {field.attname: field.name for field in model._meta.concrete_fields if field.name in names}
+
+
+def _take_snapshots(sender: Any, instance: Model, update_fields: frozenset[str] | None = None, **_: object) -> None:
+    values = vars(instance)
+    stored = dict(getattr(instance._state, _STATE, ()))  # a copy of the instance shares the old dict
+    for attname, name in _fields(sender).items():
+        if attname in values and (update_fields is None or not update_fields.isdisjoint((attname, name))):
+            stored[attname] = _snapshot(values[attname])
+    setattr(instance._state, _STATE, stored)
+
+
+def _snapshot(value: object) -> object:
+    """Returns the value itself, or a digest of JSON or an array, which a view can change in place."""
+    if isinstance(value, dict | list):
+        return hashlib.blake2b(ascii(value).encode(), digest_size=16).digest()
+    return value

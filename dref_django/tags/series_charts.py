@@ -28,12 +28,14 @@ from dref_django.live.sources.charts import PREFIX, USUAL_POINTS, Chart, zone_na
 from dref_django.refs.base import LONGEST_BLOCK, undeclared
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
+from dref_django.refs.unknown import leave_out
 from dref_django.series.buckets import checked_statistic
 from dref_django.series.reading import Query, as_declared, plan_for
 from dref_django.series.series import Series, declared_series
 from dref_django.series.spans import span
 
 from .elements import OPTIONS, attributes_of, carried, text_element
+from .rights import shown_context
 
 logger = logging.getLogger("dref_django")
 
@@ -67,13 +69,13 @@ def series_total(
     except ValueError as error:
         raise template.TemplateSyntaxError(f"dref: {error}.") from error
     if signed:
-        return text_element(filters.apply(signed, value), watched, words | others)
+        return text_element(None if value is None else filters.apply(signed, value), watched, words | others)
     total = value["total"] if value else None
     if isinstance(total, str):
         total = Decimal(total)
     text, formats = formatted(total, {int, float, Decimal}, words, context=context)
     own = {**watched, "field": "total", **words, **formats}
-    return format_html("<dref-value{}>{}</dref-value>", attributes_of(own, others), text)
+    return format_html("<dref-value{}>{}</dref-value>", attributes_of(own, others), text if value else EMPTY)
 
 
 def series_chart(series: Sequence[Series], window: Any, label: str, options: Mapping[str, Any]) -> SafeString:
@@ -128,11 +130,11 @@ def _declared_step(chart: Chart) -> int:
 def _value(chart: Chart) -> dict[str, Any] | None:
     """Reads a chart's data, even in an event loop. Raises ValueError if the series cannot show that window or step.
 
-    Returns None after a `DRefError` or a timeout, or if the backend was down moments ago. A web page must neither fail
-    nor hang while the backend is down.
+    A page gets None after a `DRefError` or a timeout, or if the backend was down moments ago: it must not hang.
     """
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
+        leave_out(Unavailable(f"{chart.series!r} was not read, because its backend is down."), shown_context.get())
         return None
     limit = LONGEST_BLOCK if is_in_loop() else max(LONGEST_BLOCK, backend.params.timeout / 2)
     limit = backend.brief_timeout(limit)
@@ -142,6 +144,7 @@ def _value(chart: Chart) -> dict[str, Any] | None:
         if isinstance(error, Unavailable | TimeoutError):
             _failed_at[backend] = time.monotonic()
         reason = str(error) or f"reading them took longer than {limit:g} s"
+        leave_out(error if isinstance(error, DRefError) else Unavailable(reason), shown_context.get())
         logger.warning("dref: a page shows %r without its points: %s", chart.series, reason)
         return None
 

@@ -426,5 +426,11 @@ OUTLETS = {
     "traces": traces,
     "logs": logs,
 }
-NEED_THE_BACKEND = {"form errors", "audit log", "page of a value that does not fit", "page after a lost reply"}
-"""The outlets that have no output in an outage, because they first read or store a value."""
+NEED_THE_BACKEND = {
+    "form errors",
+    "audit log",
+    "page of a value that does not fit",
+    "page after a lost reply",
+    "tags without watch tokens",
+}
+"""The outlets that have no output in an outage, because they must first read or store a value."""

@@ -10,6 +10,7 @@ from dref_django import Counter, backends
 from dref_django.backends.retry import NotSent
 from dref_django.tags.elements import warn_once
 from tests.series.conftest import NOON, added, clock, series  # noqa: F401
+from tests.support.as_page import serving
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.templatetags.charts import lines
@@ -96,7 +97,8 @@ def test_a_page_waits_once_for_a_back_end_that_is_away(request, monkeypatch, cap
     monkeypatch.setattr("dref_django.tags.series_charts.REST", PATIENCE)
     with installed(make("memory", request, timeout=0.001)):
         monkeypatch.setattr(backends.get_backend(), "send", away)
-        found = lines(chart("one other", one=series("one"), other=series("other")))
+        with serving() as served:
+            found = lines(chart("one other", one=series("one"), other=series("other"), request=served))
     assert [(each["name"].partition("?")[2], each["value"]) for each in found] == [("window=1d&step=5m", None)] * 2
     assert caplog.text.count("without its points") == 1
 

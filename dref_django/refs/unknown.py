@@ -7,10 +7,10 @@ from typing import Any, NoReturn, Self
 
 lazy from django.template import Context
 
-from dref_django.core.hooks.personal_pages import mark_incomplete
+lazy from dref_django.core.hooks.personal_pages import mark_incomplete
 lazy from dref_django.exceptions import DRefError
 
-from .shared_html import is_in_cached_fragment
+lazy from .shared_html import is_in_cached_fragment
 
 
 class Unknown(str):

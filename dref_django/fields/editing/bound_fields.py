@@ -27,10 +27,10 @@ def was_withheld(form: forms.BaseForm, name: str) -> bool:
 
 def reported(form: forms.BaseForm, name: str) -> str | None:
     """Returns the conflict that the form's data says its page has reported for this field, or None."""
-    return form.data.get(_conflict_name(form, name)) or None
+    return form.data.get(conflict_name(form, name)) or None
 
 
-def _conflict_name(form: forms.BaseForm, name: str) -> str:
+def conflict_name(form: forms.BaseForm, name: str) -> str:
     return f"{form.add_initial_prefix(name)}-conflict"
 
 
@@ -69,7 +69,7 @@ class _WithShown(forms.BoundField):
         conflict = (self.errors and field.conflict) or reported(self.form, self.name)
         if not conflict:
             return SafeString()
-        return forms.HiddenInput().render(_conflict_name(self.form, self.name), conflict, renderer=self.form.renderer)
+        return forms.HiddenInput().render(conflict_name(self.form, self.name), conflict, renderer=self.form.renderer)
 
     def _marker(self) -> SafeString:
         return forms.HiddenInput().render(_marker_name(self.form, self.name), "1", renderer=self.form.renderer)

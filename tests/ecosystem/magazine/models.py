@@ -30,8 +30,9 @@ class Link(Orderable):
 class Advert(DraftStateMixin, RevisionMixin, models.Model):
     text = models.CharField(max_length=50)
     shown = DRefCounterField()
+    slogan = DRefField(default="")
 
-    panels = ["text"]
+    panels = ["text", "slogan"]
 
     def __str__(self):
         return self.text

@@ -5,8 +5,10 @@ from decimal import Decimal
 from uuid import UUID
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import models
 from django.test.utils import isolate_apps
+from import_export.formats.base_formats import XLSX
 from import_export.resources import modelresource_factory
 from tablib import Dataset
 
@@ -46,18 +48,40 @@ def _own_values():
         yield
 
 
+def model_with(kind):
+    with isolate_apps("tests.ecosystem.twins"):
+        attributes = {"__module__": "tests.ecosystem.twins.models", "value": DRefField(type=kind)}
+        return type("Exported", (models.Model,), attributes)
+
+
 @pytest.mark.parametrize("file_format", ["csv", "xlsx"])
 @pytest.mark.parametrize(("kind", "value"), VALUES, ids=str)
 def test_value_survives_a_file(kind, value, file_format):
-    with isolate_apps("tests.ecosystem.twins"):
-        attributes = {"__module__": "tests.ecosystem.twins.models", "value": DRefField(type=kind)}
-        model = type("Exported", (models.Model,), attributes)
+    model = model_with(kind)
     resource = modelresource_factory(model)()
     exported = Dataset(resource.export_resource(model(value=value)), headers=resource.get_export_headers())
     (cells,) = Dataset().load(exported.export(file_format), file_format).dict
     row = model()
     resource.import_instance(row, cells)
     assert (row.value.loaded, type(row.value.loaded)) == (value, type(value))
+
+
+@pytest.mark.parametrize(("kind", "value"), VALUES, ids=str)
+def test_value_survives_the_admins_workbook(kind, value):
+    model = model_with(kind)
+    resource = modelresource_factory(model)()
+    cells = resource.export_resource(model(value=value), force_native_type=True)
+    file = XLSX().export_data(Dataset(cells, headers=resource.get_export_headers()))
+    row = model()
+    resource.import_instance(row, XLSX().create_dataset(file).dict[0])
+    assert (row.value.loaded, type(row.value.loaded)) == (value, type(value))
+
+
+@pytest.mark.parametrize("cell", ["NaN", "Infinity"])
+def test_decimal_must_be_finite_as_in_a_column(cell):
+    model = model_with(Decimal)
+    with pytest.raises(ValidationError, match="decimal number"):
+        modelresource_factory(model)().import_instance(model(), {"value": cell})
 
 
 def test_import_updates_a_stored_dict():

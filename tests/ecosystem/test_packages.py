@@ -11,11 +11,14 @@ import pytest
 import reversion
 from django.contrib.auth.models import User
 from django.core import checks
+from django.core.exceptions import FieldError
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
+from django.db import transaction
 from django.db.models.signals import post_save
 from django.test import Client
 from import_export import fields, resources, widgets
+from simple_history.utils import bulk_create_with_history
 
 from dref_django import Counter, backends
 from dref_django.core.commands import Read
@@ -105,6 +108,25 @@ class TestSimpleHistory:
         poll.is_open.set(True)
         poll.history.earliest().instance.save()
         assert (poll.votes.get(), poll.is_open.get()) == (3, False)
+
+    def test_most_recent_names_the_way_out(self) -> None:
+        poll = Poll.objects.create(question="a", votes=3)
+        poll.votes.increment()
+        with pytest.raises(FieldError, match=re.escape("call history.latest().instance")):
+            poll.history.most_recent()
+        assert poll.history.latest().instance.votes.loaded == 3
+
+    def test_bulk_create_records_the_values(self) -> None:
+        bulk_create_with_history([Poll(question="a", votes=3)], Poll)
+        assert (Poll.objects.get().votes.get(), Poll.history.get().votes.get()) == (3, 3)
+
+    def test_bulk_create_that_ignores_conflicts_names_the_ways_out(self, monkeypatch) -> None:
+        with pytest.raises(FieldError, match=r"editable=False.*bulk_history_create"), transaction.atomic():
+            bulk_create_with_history([Poll(question="a")], Poll, ignore_conflicts=True)
+        for name in ("votes", "score", "is_open"):
+            monkeypatch.setattr(Poll._meta.get_field(name), "editable", False)
+        bulk_create_with_history([Poll(question="a")], Poll, ignore_conflicts=True)
+        assert Poll.history.get().question == "a"
 
     def test_recorded_value_does_not_expire(self) -> None:
         poll = Poll.objects.create()

@@ -73,8 +73,12 @@ class Unclaimed:
     @property
     def hint(self) -> str:
         if self.using is not None:
-            copy = "manage.py dref copy --from {} --to {} --once".format(*map(shlex.quote, self.using))
-            return f"If its using= has changed, change it back, or copy all refs of that backend: `{copy}`."
+            name = shlex.quote(self.old)
+            move = f"manage.py dref rename {name} {name} --from-backend {shlex.quote(self.using[0])}"
+            return (
+                f"If its using= has changed, change it back, or move the values: `{move}`. After `dref copy`, add "
+                "--keep new, or the counters are added together."
+            )
         new = shlex.quote(self.candidates[0]) if len(self.candidates) == 1 else "NEW"
         choice = f" (NEW: {', '.join(self.candidates)})" if new == "NEW" else ""
         command = f"manage.py dref rename {shlex.quote(self.old)}"

@@ -162,7 +162,7 @@ def test_values_in_a_former_back_end_are_noticed(settings, request, monkeypatch)
         former.execute([Write("shop.article.1.views", 41), Write("other", 1)])
         (values,) = unclaimed.find()
         assert "shop.Article.views" in values.text
-        assert "dref copy --from former --to default" in values.hint
+        assert "--from-backend former" in values.hint
         Article.views.at(1).set(41)
         assert unclaimed.find() == []
 

@@ -66,8 +66,9 @@ def test_value_survives_a_file(kind, value, file_format):
     assert (row.value.loaded, type(row.value.loaded)) == (value, type(value))
 
 
-@pytest.mark.parametrize(("kind", "value"), VALUES, ids=str)
+@pytest.mark.parametrize(("kind", "value"), [each for each in VALUES if each[0] is not timedelta], ids=str)
 def test_value_survives_the_admins_workbook(kind, value):
+    """The package's widget refuses a workbook's duration, also for a column."""
     model = model_with(kind)
     resource = modelresource_factory(model)()
     cells = resource.export_resource(model(value=value), force_native_type=True)

@@ -15,6 +15,9 @@ pytestmark = [pytest.mark.trial, pytest.mark.django_db(transaction=True)]
 
 LISTEN = """
 window.saves = [];
+window.counts = {ready: 0, watching: 0};
+document.addEventListener("w-unsaved:ready", () => counts.ready++);
+document.addEventListener("w-unsaved:watch-edits", () => counts.watching++);
 for (const kind of ["success", "error"]) {
     document.addEventListener(`w-autosave:${kind}`, (event) => saves.push([kind, event.detail.response]));
 }
@@ -28,17 +31,18 @@ class Editor:
 
     def open(self, view, *args):
         self.page.open(self.address + reverse(view, args=args))
-        self.page.evaluate(LISTEN)
+        # Wagtail may start twice on one form. Two seconds after each start, it takes the form as unchanged.
+        self.page.wait_for("counts.ready > 0 && counts.watching >= counts.ready")
 
     def enter(self, name, text):
         """Replaces an input's text, and waits for the autosave."""
         self.page.evaluate(f"saves.length = 0; id_{name}.focus(); id_{name}.select()")
         self.page.type(text)
+        self.page.evaluate(f"id_{name}.blur()")  # which fills in the slug
         self._wait_for_autosave()
 
     def toggle(self, name):
-        self.page.evaluate("saves.length = 0")
-        self.page.click(f"#id_{name}")
+        self.page.evaluate(f"saves.length = 0; id_{name}.click()")
         self._wait_for_autosave()
 
     def _wait_for_autosave(self):
@@ -46,8 +50,8 @@ class Editor:
         assert self.page.evaluate("saves[0][0]") == "success", json.dumps(self.page.evaluate("saves"))
 
     def publish(self):
-        self.page.evaluate("document.querySelector('[name=action-publish]').click()")
-        self.page.wait_for("!window.saves && document.querySelector('.messages li')")
+        self.page.evaluate("window.isOld = true; document.querySelector('[name=action-publish]').click()")
+        self.page.wait_for("!window.isOld && document.readyState === 'complete'")
         assert "published" in self.page.text(".messages")
 
 
@@ -67,6 +71,7 @@ def editor(chrome, settings, admin_client, request):
     with isolate(), chrome.page() as page:
         cookie = admin_client.cookies[project.SESSION_COOKIE_NAME]
         page.call("Network.setCookie", name=cookie.key, value=cookie.value, url=address)
+        page.call("Page.addScriptToEvaluateOnNewDocument", source=LISTEN)
         yield Editor(page, address)
 
 

@@ -141,9 +141,7 @@ def test_alias_may_be_renamed(site):
 def test_values_in_a_namespace_of_the_project_count(site):
     (site.folder / "spaces.py").write_text("current = ''\ndef namespace(model, alias): return current")
     site.settings["DREF_FIELD_NAMESPACE"] = "spaces.namespace"
-    deploy(
-        site, "stock = DRefCounterField()", FIRST + "\nCounter('a/shop.order.1.stock').set(4)"
-    )
+    deploy(site, "stock = DRefCounterField()", FIRST + "\nCounter('a/shop.order.1.stock').set(4)")
     program = """
 import spaces
 refused("migrate", "in each tenant")

@@ -53,7 +53,7 @@ def _cloned_models(model: Any) -> Iterator[Any]:
 
 
 def _through(field: Any) -> Any:
-    return field.through if isinstance(field, models.ForeignObjectRel) else field.remote_field.through
+    return field.remote_field.through if isinstance(field, models.ManyToManyField) else field.through
 
 
 def _is_chosen(model: Any, option: str, name: str, *, by_default: bool = False) -> bool:

@@ -1,6 +1,7 @@
 """Primary keys of every kind: composite ones name refs, those that could not are refused by a check."""
 
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -116,6 +117,14 @@ class TestChecks:
         (message,) = check_fields()
         assert (message.id, message.obj) == ("dref.E080", price)
         assert f"a primary key of type {type(key).__name__} has several" in message.msg
+
+    @pytest.mark.usefixtures("memory")
+    def test_decimal_key_is_spelled_as_the_database_returns_it(self):
+        key = models.DecimalField(primary_key=True, max_digits=5, decimal_places=2)
+        size = declare("Size", key=key, stock=DRefCounterField())
+        names = {size.stock.at(each).name for each in (Decimal("1.5"), Decimal("1.50"), "1.500", 1.5)}
+        assert names == {"shop.size.1.50.stock"}
+        assert size.stock.at(Decimal("1.504")).name not in names
 
     def test_part_of_a_composite_key_and_the_key_of_a_parent_count_too(self) -> None:
         moment = declare("Moment", at=models.DateTimeField(primary_key=True))

@@ -184,6 +184,14 @@ def waiting(using: str, name: str) -> PendingWrite | None:
     return batch.writes[using, name]
 
 
+def waiting_value(using: str, name: str) -> PendingWrite | None:
+    """Returns the queued write whose value this thread's instances of the row show, even if it was deleted since."""
+    write = waiting(using, name)
+    if write is not None and write.deleted is not None:
+        return write.deleted.last_write
+    return None if write is None or write.row is None else write
+
+
 def may_run_early(using: str, name: str) -> bool:
     """Whether a new row's first value may be written before the commit: no rollback needs the stored one."""
     earlier = waiting(using, name)

@@ -15,9 +15,10 @@ from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.fields import row_state
 from dref_django.fields.databases import ownership
 from dref_django.fields.mirror import markers
-from dref_django.fields.row_state import Edited, Staged
+from dref_django.fields.row_state import Edited, Loaded, Staged
 from dref_django.fields.rows import row_origin
 from dref_django.refs.history import journal
+lazy from dref_django.fields.definitions import DRefField
 
 from . import early_writes
 from .orphans import existing
@@ -130,7 +131,7 @@ def without_new_rows(writes: list[PendingWrite], using: str) -> list[PendingWrit
 
 
 def keep_on_instances(writes: list[PendingWrite], *, keeps_all: bool) -> None:
-    """Reads the values that `writes` will delete, for the instance whose `delete()` was called or for all of them."""
+    """Reads the values that `writes` will delete, for the instances that the program has, or for all of them."""
     deletions = {write.key: write.deleted for write in writes if write.deleted is not None}
     wanted = [key for key, deleted in deletions.items() if (keeps_all or deleted.is_held) and _instances(deleted)]
     stored = read(wanted)
@@ -143,16 +144,24 @@ def give_to_instances(deleted: Deleted, stored: Reply | None) -> None:
     field = deleted.field
     for row in _instances(deleted):
         held = row_state.loaded_for(row, field.name, (deleted.pk, row._state.db))
-        is_known = stored is not None or held is not None
+        if held is not None and _may_be_lost(row, field, held):
+            held = None
+        last = None if stored is None or _may_be_lost(row, field, stored) else stored
+        is_known = last is not None or held is not None
         if is_known and not _has_unsaved_value(row, field.name):
             try:
-                value = row_state.carried(field, stored, held)
+                value = row_state.carried(field, last, held)
             except InvalidValue:
                 is_known = False
             else:
                 if value.base is not None or field.has_missing:
                     row_state.put(row, field.name, value)
         row_origin.mark_deleted(row, field.name, is_known=is_known)
+
+
+def _may_be_lost(row: models.Model, field: DRefField[Any], found: Reply | Loaded) -> bool:
+    """Whether no value was found because somebody else may have deleted the row first."""
+    return found.data is None and row_origin.may_be_gone(row, field, found.version)
 
 
 def _has_unsaved_value(row: models.Model, field: str) -> bool:
@@ -162,12 +171,12 @@ def _has_unsaved_value(row: models.Model, field: str) -> bool:
 
 def _instances(deleted: Deleted) -> list[models.Model]:
     """Returns the row's instances that still depend on its stored value, and were not saved as another row since."""
-    found = []
+    found = {}
     for reference in deleted.instances:
         row = reference()
         origin = None if row is None else row_origin.of(row)
         if row is None or origin is None:
             continue
         if origin[0] == deleted.pk and not row_origin.is_deleted(row, deleted.field.name):
-            found.append(row)
-    return found
+            found[id(row)] = row
+    return list(found.values())

@@ -47,6 +47,13 @@ class Outcome:
         return self._savepoints.is_rolled_back or self._mark.is_dropped()
 
 
+def unless_in_test(connection: BaseDatabaseWrapper) -> Outcome | None:
+    """Works like `current`, but returns None outside `atomic()`, and in a test, which may count its commit hooks."""
+    if connection.in_atomic_block and connection.commit_on_exit and not atomic_blocks.belongs_to_test(connection):
+        return current(connection)
+    return None
+
+
 def current(connection: BaseDatabaseWrapper) -> Outcome:
     """Returns the outcome of what the connection has just done inside `atomic()`."""
     hooks: list[Any] = connection.run_on_commit

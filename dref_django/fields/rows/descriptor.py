@@ -76,6 +76,7 @@ class FieldRefs[R_co]:
             staged = copies.stored_value(source, ref._field)
         if staged.value is None and not self.field.has_default():
             return  # the original has no value
-        value = self.field.decode(self.field.check_value(staged.value))  # the rows must not share a list
+        data = self.field.check_value(staged.value)
+        value = self.field.decode(data)  # the rows must not share a list
         ttl = staged.ttl if self.field.copied_from is None else None  # a history must not change
-        row_state.put(row, self.field.name, Staged(value, ttl=ttl, is_carried=True))
+        row_state.put(row, self.field.name, Staged(value, base=data, ttl=ttl, is_carried=True))

@@ -39,7 +39,7 @@ _values: Final[WeakKeyDictionary[object, dict[str, list[_HandedOut]]]] = WeakKey
 
 def note(row: models.Model, field: DRefField[Any], value: Any) -> None:
     """Remembers a value that `loaded` returns, unless it is immutable or `save()` will write that very object."""
-    if field._stored().shares(value) or _is_assigned(row, field.name):
+    if field._stored().shares(value) or (_is_assigned(row, field.name) and not _shows_default(row, field.name)):
         return
     known = _values.setdefault(row._state, {}).setdefault(field.name, [])
     if len(known) >= MAX_VALUES:
@@ -84,6 +84,12 @@ def check(row: models.Model) -> None:
 
 def _is_assigned(row: models.Model, name: str) -> bool:
     return isinstance(row_state.state_of(row, name), Staged | Edited)
+
+
+def _shows_default(row: models.Model, name: str) -> bool:
+    """Whether a new instance holds the field's default, which is not written if the key already has a row."""
+    state = row_state.state_of(row, name)
+    return row._state.adding and isinstance(state, Staged) and state.is_default
 
 
 def _is_stored(row: models.Model, name: str, values: list[Any]) -> bool:

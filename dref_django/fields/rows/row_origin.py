@@ -5,6 +5,8 @@ The *origin* is the key and database under which the instance was last loaded or
 
 - `ref_origin`: the primary key and the database's alias.
 - `ref_model`: the model's label. A parent's instance may become a child's, whose own fields had no values.
+- `ref_seen_at`: the time at which that row was known to exist.
+- `ref_outlived`: for each field, the version of a removed value whose row still existed (`reading/gone_rows.py`).
 - `ref_home`: an earlier origin, if the instance was since saved with that key in another database.
 - `ref_namespaces`: the namespace of the refs by model label, if the project's own function chooses it.
 - `ref_insert`: the `Outcome` of the INSERT. After a rollback, the key may belong to another row.
@@ -12,16 +14,16 @@ The *origin* is the key and database under which the instance was last loaded or
 - `ref_deleted`: for each field whose stored value was deleted with the row, whether the instance knows that value.
 """
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from copy import copy
 from typing import Any, Final
 
 from django.db import connections, models
 
+from dref_django import backends
 from dref_django.core.errors.caught_errors import raise_if_fatal
-from dref_django.core.hooks import atomic_blocks
 from dref_django.fields import names
 from dref_django.fields.databases import aliases
 from dref_django.fields.lifecycle import outcomes
@@ -30,8 +32,12 @@ from dref_django.fields.row_state import Key, Staged, UnsavedRow
 from dref_django.fields.tenancy import tenants
 lazy from dref_django.fields.definitions import DRefField
 
+from .linked_copies import unlinked_copy
+
 _is_asking: Final = ContextVar("dref_is_asking_for_namespace", default=False)
 """True while the project's namespace function runs. It may load rows itself."""
+loading: Final[ContextVar[tuple[type[models.Model], str] | None]] = ContextVar("dref_loading", default=None)
+"""The model and database of the row that `from_db` is making. In `__init__()`, its instance still looks new."""
 
 
 # --- recording it ---------------------------------------------------------------------------------------------------
@@ -42,6 +48,7 @@ def record(row: Any, using: str | None) -> None:
     forget(row)
     row._state.ref_origin = row.pk, using
     row._state.ref_model = row._meta.label
+    row._state.ref_seen_at = time.time()
     if namespaces := namespaces_of(row, using):
         row._state.ref_namespaces = namespaces
 
@@ -59,12 +66,8 @@ def record_save(row: Any, using: str, *, is_new: bool) -> None:
         record(row, using)
         if home is not None and home[0] == row.pk and home[1] not in aliases.same_database(using):
             row._state.ref_home = home
-    if not is_new:
-        return
-    connection = connections[using]
-    # A test may count its commit hooks.
-    if connection.in_atomic_block and connection.commit_on_exit and not atomic_blocks.belongs_to_test(connection):
-        row._state.ref_insert = outcomes.current(connection)
+    if is_new and (outcome := outcomes.unless_in_test(connections[using])) is not None:
+        row._state.ref_insert = outcome
 
 
 def namespaces_of(row: Any, using: str | None) -> dict[str, str]:
@@ -96,6 +99,11 @@ def keep_first_value(row: Any, field: str, value: Staged) -> None:
 def mark_deleted(row: Any, field: str, *, is_known: bool) -> None:
     """Records that a stored value was deleted with the row. If `is_known`, the instance holds it, or there was none."""
     row._state.ref_deleted = {**getattr(row._state, "ref_deleted", {}), field: is_known}  # copies share the old dict
+
+
+def mark_outlived(row: Any, field: str, version: int) -> None:
+    """Records that the row still existed after the field's value was removed, which gave it that version."""
+    row._state.ref_outlived = {**getattr(row._state, "ref_outlived", {}), field: version}
 
 
 # --- using it -------------------------------------------------------------------------------------------------------
@@ -132,6 +140,20 @@ def is_deleted(row: models.Model, field: str) -> bool:
     return field in getattr(row._state, "ref_deleted", ())
 
 
+def may_be_gone(row: models.Model, field: DRefField[Any], version: int, margin: float = 0) -> bool:
+    """Whether the field's absent value, which has this version, may have been deleted with the instance's row.
+
+    That is so if it was removed after the row was last seen, or up to `margin` seconds earlier.
+    """
+    state = vars(row._state)
+    if not version or state.get("ref_outlived", {}).get(field.name) == version:
+        return False
+    if is_deleted(row, field.name) or of(row) is None:
+        return False
+    since_removal = (backends.get_backend(field.ref_using).clock.timestamp() - version) / 1e6
+    return bool(since_removal < time.time() - state.get("ref_seen_at", 0) + margin)
+
+
 def original_of(row: Any, field: str) -> Any:
     """Returns an instance of the row that still has the field's stored value, or None if there is no such row.
 
@@ -141,14 +163,22 @@ def original_of(row: Any, field: str) -> Any:
         if not row._state.ref_deleted[field]:
             raise values_lost(row)
         return None
-    origin = of(row)
+    origin = of(row) or _being_loaded(row)
     if origin is None or not _had_field(row, field):
         return None
-    original = copy(row)
+    original = unlinked_copy(row)
     original.pk, original._state.db = origin
     original._state.adding = False
     vars(original._state).pop("ref_deleted", None)
     return original
+
+
+def _being_loaded(row: Any) -> Key | None:
+    """Returns the origin that the instance will get, if `from_db` is making it."""
+    found = loading.get()
+    if found is None or not row._state.adding or not isinstance(row, found[0]) or not row._is_pk_set():
+        return None
+    return row.pk, found[1]
 
 
 def _had_field(row: Any, field: str) -> bool:

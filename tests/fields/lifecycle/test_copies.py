@@ -2,13 +2,16 @@
 
 import pickle
 from contextlib import contextmanager
+from copy import copy as shallow_copy
+from copy import deepcopy
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 from django.forms import modelform_factory
 
-from dref_django import InvalidValue, backends
+from dref_django import InvalidValue, Lock, backends
 from dref_django.core.commands import Read
 from dref_django.fields import UnsavedRow
 from tests.fields.counted import sent
@@ -310,3 +313,50 @@ def test_value_for_another_database_is_refused_if_a_router_gives_it_to_a_live_ro
     with pytest.raises(ImproperlyConfigured, match="DREF_SAME_DATABASE"):
         Article(pk=live.pk, views=3).save_base(raw=True, using="pg")
     assert (live.views.get(), Article.objects.using("pg").count()) == (900, 0)
+
+
+@pytest.mark.usefixtures("memory")
+@pytest.mark.parametrize("duplicate", [shallow_copy, deepcopy])
+class TestCopiedInstance:
+    def test_archives_the_values_and_expiry_from_before_a_change(self, duplicate):
+        article = loaded(Article.objects, stock=7)
+        article.featured.set(True, ttl=600)
+        archive = duplicate(duplicate(article))
+        archive.pk = None
+        article.stock = 0
+        article.featured = False
+        article.save()
+        archive.save()
+        assert (archive.stock.get(), archive.featured.get(), article.stock.get()) == (7, True, 0)
+        assert backends.get_backend().execute([Read(archive.featured.name)])[0].left
+
+    def test_keeps_its_value_through_an_async_change(self, duplicate):
+        article = loaded(Article.objects, stock=7)
+        before = duplicate(article)
+        async_to_sync(article.stock.adecrement)()
+        assert before.stock.loaded == 7
+
+    def test_reads_again_under_a_later_lock(self, duplicate):
+        article = loaded(Article.objects, stock=7)
+        with Lock("stock"):
+            before = duplicate(article)
+            article.stock.decrement()
+            assert before.stock.loaded == 7
+        with Lock("stock"):
+            assert before.stock.loaded == 6
+
+    def test_costs_one_read_at_the_first_change_and_none_before(self, duplicate):
+        article = loaded(Article.objects, stock=7)
+        with sent(backends.get_backend()) as batches:
+            before = duplicate(article)
+            assert not batches
+            article.stock.decrement()
+            article.stock.decrement()
+        assert (len(batches), before.stock.loaded) == (3, 7)
+
+    def test_does_not_freeze_its_source_or_other_copies(self, duplicate):
+        """Each test of a `TestCase` gets such a copy of the rows from `setUpTestData()`."""
+        source = loaded(Article.objects, stock=7)
+        one, other = duplicate(source), duplicate(source)
+        one.stock.decrement()
+        assert (source.stock.loaded, other.stock.loaded) == (6, 6)

@@ -3,8 +3,13 @@
 from contextlib import contextmanager
 
 import pytest
+from asgiref.sync import async_to_sync
+from django.contrib import admin
+from django.core import serializers
 from django.db import connections, transaction
 from django.db.models.signals import post_delete
+from django.http import HttpRequest
+from django.template import Context, Template
 
 from dref_django.fields import UnsavedRow
 from tests.fields.shop.models import Article, Author, Review, Topic
@@ -132,3 +137,80 @@ def test_receiver_reads_and_copies_the_values_of_a_deleted_row(_):
     with after_each_deletion(Article, archive):
         Article.objects.all().delete()
     assert seen == [40, 40, 0]
+
+
+def test_rows_that_a_queryset_has_loaded_can_be_created_again_after_its_deletion(articles):
+    for stock in (3, 1):
+        articles.create(stock=stock)
+    rows = articles.order_by("pk")
+    removed = list(rows)
+    rows.delete()
+    with pytest.raises(UnsavedRow, match="was deleted"):
+        removed[0].stock.set(5)
+    articles.bulk_create(removed)
+    assert [row.stock.get() for row in articles.order_by("pk")] == [3, 1]
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_instance_of_a_row_that_was_deleted_elsewhere_shows_no_default(articles, is_listed):
+    pk = articles.create(stock=40).pk
+    articles.create()
+    article = list(articles.order_by("pk"))[0] if is_listed else articles.get(pk=pk)  # noqa: RUF015 -- all are loaded
+    articles.filter(pk=pk).delete()
+    for read in (lambda: article.stock.loaded, async_to_sync(article.stock.aloaded)):
+        with pytest.raises(UnsavedRow, match="with_refs"):
+            read()
+    page = Template("[{{ article.stock|default_if_none:'' }}|{{ article.views }}]")
+    assert page.render(Context({"article": article, "request": HttpRequest()})) == "[|0]"
+
+
+class TestListThatRacesWithADeletion:
+    @pytest.fixture
+    def rows(self, memory):
+        for stock in (40, 7):
+            Article.objects.create(stock=stock)
+        rows = list(Article.objects.order_by("pk"))
+        Article.objects.filter(pk=rows[0].pk).delete()
+        return rows
+
+    def test_in_the_admin(self, rows):
+        assert [admin.utils.lookup_field("stock", row)[2] for row in rows] == ["(unavailable)", 7]
+
+    def test_in_a_dump(self, rows):
+        dumped = serializers.serialize("python", rows, object_count=2)
+        assert [each["fields"].get("stock") for each in dumped] == [None, 7]
+        with pytest.raises(UnsavedRow):
+            serializers.serialize("python", rows)
+
+
+class TestRemovedValue:
+    @pytest.fixture(autouse=True)
+    def _rows(self, memory):
+        for _ in range(3):
+            Article.objects.create(stock=40).stock.delete()
+
+    @pytest.mark.parametrize("rows", [Article.objects.all(), Article.objects.with_refs()], ids=["plain", "prefetched"])
+    def test_costs_a_list_one_query_at_first(self, rows, django_assert_num_queries):
+        with django_assert_num_queries(2):
+            assert [row.stock.loaded for row in list(rows.all()) * 2] == [10] * 6
+
+    def test_costs_no_query_if_the_row_was_loaded_later(self, monkeypatch, django_assert_num_queries):
+        monkeypatch.setattr("dref_django.fields.reading.gone_rows.MARGIN", 0)
+        with django_assert_num_queries(1):
+            assert [row.stock.loaded for row in Article.objects.all()] == [10] * 3
+
+    def test_costs_no_query_if_the_instance_has_removed_it(self, django_assert_num_queries):
+        article = Article.objects.create(stock=40)
+        with django_assert_num_queries(0):
+            article.stock.delete()
+            assert f"{article.stock} {article.stock.loaded}" == "10 10"
+
+
+@pytest.mark.django_db(transaction=False)
+@pytest.mark.usefixtures("memory")
+def test_change_that_waits_for_the_commit_survives_the_deletion_of_its_row(django_capture_on_commit_callbacks):
+    article = Article.objects.create(stock=40)
+    with django_capture_on_commit_callbacks(execute=True):
+        article.stock.on_commit().decrement()
+        article.delete()
+    assert article.stock.loaded == 40

@@ -166,7 +166,9 @@ def _may_be_lost(row: models.Model, field: DRefField[Any], found: Reply | Loaded
 
 def _has_unsaved_value(row: models.Model, field: str) -> bool:
     state = row_state.state_of(row, field)
-    return isinstance(state, Staged | Edited) and not isinstance(state, row_state.Saved)
+    if isinstance(state, row_state.Saved):
+        return state.is_rolled_back()
+    return isinstance(state, Staged | Edited)
 
 
 def _instances(deleted: Deleted) -> list[models.Model]:

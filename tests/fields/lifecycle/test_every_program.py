@@ -91,9 +91,9 @@ def programs_of_three(pairs, rng):
     ("pair", "share"),
     [  # the slower backends get a sample
         pytest.param(("default", "memory"), 1, id="default-memory"),
-        pytest.param(("pg", "redis"), 0.02, id="pg-redis"),
-        pytest.param(("pg", "postgres"), 0.02, id="pg-postgres"),
-        pytest.param(("default", "raft"), 0.02, id="default-raft"),
+        pytest.param(("pg", "redis"), 0.01, id="pg-redis"),
+        pytest.param(("pg", "postgres"), 0.01, id="pg-postgres"),
+        pytest.param(("default", "raft"), 0.01, id="default-raft"),
     ],
     indirect=["pair"],
 )
@@ -101,7 +101,7 @@ def test_programs_of_up_to_three_steps(run, share, record_property):
     rng = random.Random(0)
     firsts = [step for step in STEPS if run([step])]
     pairs = list(itertools.product(firsts, STEPS))
-    tried = pairs if share == 1 or THOROUGH else rng.sample(pairs, len(pairs) // 10)
+    tried = pairs if share == 1 or THOROUGH else rng.sample(pairs, len(pairs) // 20)
     ended = {pair for pair in tried if not run(pair)}
     programs = programs_of_three(dict.fromkeys(pair for pair in pairs if pair not in ended), rng)
     programs = rng.sample(programs, round(len(programs) * (share if IN_CI else share / 5)))

@@ -135,7 +135,9 @@ class Columns(Side):
 
     def refresh_fields(self):
         super().refresh_fields()
+        is_copy = self.row.origin not in (None, self.row.pk) or self.row.is_deleted
         self.track(self.row, self.row.pk)
+        self.row.is_assigned = is_copy  # it holds what it has read, like a column
 
     def save(self):
         row = self.row

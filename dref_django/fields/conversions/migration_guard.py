@@ -23,6 +23,7 @@ from django.db.models.expressions import RawSQL
 from dref_django import backends
 from dref_django.backends.identity import damage, store_id
 from dref_django.backends.identity.comparison import find_loss
+from dref_django.backends.identity.exemption import even_if_lost
 from dref_django.core.hooks.migration_steps import Plan, Step, append_step, runs_own_code
 from dref_django.core.tables import has_table
 from dref_django.fields.definitions import DRefField
@@ -122,6 +123,7 @@ class PlannedMigrations:
                         called = present if is_data_unchanged else label
                         append_step(start, partial(self._refuse_reversal, migration, operation, called))
 
+    @even_if_lost()
     def _refuse_reversal(
         self, migration: migrations.Migration, operation: Any, called: Label, state: ProjectState
     ) -> None:

@@ -22,9 +22,9 @@ settings.configure(**{name: getattr(base, name) for name in shared}, **json.load
 django.setup()
 from django.core.management import CommandError, call_command
 from django.db import connection, transaction as database
-from dref_django import Counter, lock
+from dref_django import Counter, DRefError, lock
 from dref_django.backends import get_backend
-from dref_django.backends.identity import guard, store_id
+from dref_django.backends.identity import gate, guard, store_id
 from dref_django.monitoring import health
 
 class Log(logging.Handler):
@@ -50,6 +50,12 @@ def failure(*arguments):
     except CommandError as error:
         return str(error)
     return ""
+
+def tried(function, *arguments):
+    try:
+        return function(*arguments)
+    except DRefError as error:
+        return f"{type(error).__name__}: {error}"
 
 def reasons():
     return " ".join(health.check(timeout=PATIENCE).reasons)

@@ -50,6 +50,18 @@ def test_later_site_ignores_the_record_of_the_store_in_public(schemas):
     assert public.once("views.get(), reasons()") == [41, ""]
 
 
+def test_later_site_with_its_own_redis_ignores_the_record_in_public(schemas, server):
+    public, shop = schemas
+    for number, site in enumerate(schemas):
+        site.settings["SILENCED_SYSTEM_CHECKS"] = []
+        site.use("redis", {"URL": server.url.removesuffix("0") + str(number)})
+    shop.once("manage('migrate', 'contenttypes')")
+    public.running().end()
+    assert shop.once("manage('migrate')", "views.increment(), reasons()") == [1, ""]
+    assert shop.once("manage('dref', 'accept')", "reasons()") == ""
+    assert public.once("views.get(), reasons()") == [41, ""]
+
+
 def copy(source, target, option):
     return f"manage('dref', 'copy', '--from', {source!r}, '--to', {target!r}, {option!r})"
 

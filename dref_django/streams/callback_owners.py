@@ -13,7 +13,6 @@ from typing import Any
 
 from dref_django.core.concurrency.clients import current_clients, reuse_clients
 from dref_django.core.concurrency.leftovers import reset_thread
-from dref_django.core.process import lifecycle
 
 _last_owner: Callable[[], object] | None = None
 _context = Context()
@@ -69,10 +68,8 @@ def _reference_to(owner: object) -> Callable[[], object]:
         return lambda: owner
 
 
-def _after_fork() -> None:
+def forget_owner() -> None:
+    """Starts without an owner, in a forked child."""
     global _last_owner, _context
     _last_owner = None
     _context = Context()  # the parent's thread may be inside the old one, which no other thread could then enter
-
-
-lifecycle.register(lifecycle.Stage.STREAMS, after_fork=_after_fork)

@@ -69,7 +69,7 @@ def on_postgres() -> dict[str, Callable[[], object]]:
         "django-pglock advisory (no token)": lambda: passed(pglock.advisory("plain")),
         "dref_django lock (token, renewal)": lambda: passed(lock("bench", using="postgres")),
         "the same, a new name each time": lambda: passed(lock(f"order:{next(numbers)}", using="postgres")),
-        "one name with ttl=30 (its release waits for the disk)": lambda: passed(lock("long", ttl=30, using="postgres")),
+        "one name with ttl=30 (it waits for the disk)": lambda: passed(lock("long", ttl=30, using="postgres")),
         "two bare advisory calls, Django's cursor": advisory,
         "django-pglock with a timeout, as ours has": lambda: passed(pglock.advisory("plain", timeout=30)),
     }

@@ -93,7 +93,8 @@ class BaseLock:
             # The first name may have been lost while the caller waited for the last.
             if len(taken) > 1:
                 for handle in taken:
-                    handle.check()
+                    if handle.is_lost():  # not `check()`, which may block an event loop
+                        raise handle.error()
 
             # `at_least` is set last: a lock that failed on the way must be free at once.
             for handle in taken:

@@ -33,4 +33,4 @@ CLEAN_UP = Allowed("clean-up", (object,), "could not be (erased|deleted)|cannot 
 
 # These two need a real server. Their tests are in tests/backends/.
 REDIS_PERMISSION = Allowed("redis.md#permissions")
-STANDBY = Allowed("postgres.md#locks-when-the-server-restarts")
+STANDBY = Allowed("postgres.md#locks-in-an-outage")

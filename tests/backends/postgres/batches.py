@@ -10,9 +10,9 @@ TTL = 60_000_000
 NO_SESSION = LeaseSession(0, "node/", "channel")
 
 
-def execute(connection, space, commands, session=NO_SESSION):
+def execute(connection, space, commands, session=NO_SESSION, now=NOW):
     """As the backend does, but in the connection's transaction, and without a limit on the wait for a row."""
-    for request in requests(space, commands, NOW, session if isinstance(commands[0], LEASE_COMMANDS) else None):
+    for request in requests(space, commands, now, session if isinstance(commands[0], LEASE_COMMANDS) else None):
         if rows := psycopg.RawCursor(connection).execute(request.sql, request.params).fetchall():
             break
     return request.read(rows)[0]

@@ -8,7 +8,7 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 
-from django.db import transaction
+from django.db import connections, transaction
 
 from dref_django import Election, LockLost, Partitions, ReadWriteLock, Semaphore, lock, once
 from tests.support.children import orders, say
@@ -70,6 +70,8 @@ class Contender:
                 self.hold(kind)
         except LockLost:
             self.records[kind]["lost"] = True
+        finally:
+            connections.close_all()
 
     @contextmanager
     def inside(self, kind):

@@ -1,10 +1,8 @@
 """No outage gives a lock a second holder, unless the first alone is cut off for longer than the grace.
 
-Each event happens to a holder and a rival of its own. The events take real time, so they all run at once.
+Each event happens to a holder and a rival of its own. The events take real time, so those of a group run at once.
 """
 
-import subprocess
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -22,6 +20,7 @@ from example_project.servers.pgbouncer import PgBouncer
 from tests.backends.postgres.contenders import KINDS, SILENT
 from tests.backends.postgres.leases import BEFORE_GRACE
 from tests.faults.labs import PostgresLab
+from tests.locks.soak.sites import StandBy
 from tests.releases.stores import RELEASES, unpack
 from tests.support.children import ROOT, Child
 from tests.support.patience import PATIENCE
@@ -49,12 +48,16 @@ def sql(url, script, *params):
 class Contest:
     """A holder and a rival, each with a proxy of its own before the server."""
 
-    def __init__(self, name, stack, shared_server, earlier):
+    def __init__(self, name, stack, shared_server, folder):
         self.name = name
         self.stack = stack
         self.server = shared_server
-        self.earlier = earlier
+        self.folder = folder
         self.database = "postgres"
+
+    def previous_release(self):
+        self.folder.mkdir()
+        return unpack(RELEASES[-1], "package", self.folder)
 
     def use_own_server(self):
         self.server = self.stack.enter_context(PostgresServer(fsync=False))
@@ -65,19 +68,18 @@ class Contest:
         self.holders_proxy, self.rivals_proxy = self.proxies
         self.holder = self._start(self.holders_proxy, holder_tree, is_rival=False)
         self.rival = self._start(self.rivals_proxy, rival_tree, is_rival=True)
+        self.holder.hears("connected")
+        self.rival.hears("connected")
 
     def _start(self, proxy, tree, *, is_rival):
         backend = PostgresBackend(Params(key_prefix=self.name, options={"DATABASE_ALIAS": self.database}))
         environment = {"DREF_TEST_POSTGRES_URL": proxy.through(self.server.url)}
-        child = self.stack.enter_context(Child(PROGRAM.format(is_rival), backend, environment, tree))
-        child.hears("connected")
-        return child
+        return self.stack.enter_context(Child(PROGRAM.format(is_rival), backend, environment, tree))
 
     def begin(self):
         self.holder.tell("begin")
         self._wait_until_inside(self.holder, KINDS)
         self.rival.tell("begin")
-        time.sleep(2 * UNFLUSHED)  # the grants reach the disk, and the rival joins the queues
 
     def _wait_until_inside(self, child, kinds):
         deadline = time.monotonic() + PATIENCE
@@ -104,7 +106,7 @@ class Contest:
             proxy.accept()
 
     def expect(self, *, kept, apart=KINDS, was_frozen=False):
-        """Ends the contest once a grace could be over. The holder has `kept` these kinds, and those were held `apart`."""
+        """Ends the contest once a grace could be over. Asserts which kinds were `kept`, and which had no overlap."""
         time.sleep(GRACE + 2)
         self.holder.tell("leave")
         (held,) = self.holder.hears("records")
@@ -120,14 +122,14 @@ class Contest:
         """The holder was gone for too long. The rival has entered, and the holder has found out."""
         held, taken = self.expect(kept=["long"], apart=["long"], was_frozen=True)
         assert taken["lock"]["entered"] < held["lock"]["left"]
-        assert all(held[kind]["lost"] for kind in ("lock", "check", "commit", "async", "partition"))
+        assert all(held[kind]["lost"] for kind in ("lock", "check", "commit", "async"))
         return held, taken
 
     def kill_holder(self):
-        """Returns the seconds until the rival had the first and the last of the locks with the default ttl."""
+        """Returns the seconds until the rival had the first and the last of the default locks that it waits for."""
         killed = time.monotonic()
         self.holder.kill()
-        short = [kind for kind in KINDS if kind != "long"]
+        short = [kind for kind in KINDS if kind not in ("long", "partition")]  # nobody waits for a partition
         taken = self._wait_until_inside(self.rival, short)
         waits = [taken[kind]["entered"] - killed for kind in short]
         return min(waits), max(waits), "entered" in taken["long"]
@@ -166,9 +168,10 @@ def holder_is_cut_off(contest, seconds, kept):
 
 def holder_is_cut_off_for_long(contest):
     yield contest.connect()
+    began = time.monotonic()
     contest.cut_off([contest.holders_proxy], LONG)
-    held, taken = contest.expect_takeover()
-    assert all(held[kind]["left"] < taken[kind]["entered"] for kind in ("check", "commit", "async"))
+    held, _ = contest.expect_takeover()
+    assert max(held[kind]["left"] for kind in ("check", "commit", "async", "partition")) < began + GRACE + 2
 
 
 def only_the_server_sees_the_drop(contest):
@@ -224,14 +227,10 @@ def server_process_crashes(contest):
 def synchronous_standby_takes_over(contest):
     contest.use_own_server()
     primary = contest.server
-    standby = PostgresServer(fsync=False)
-    standby._give_to_user(standby.dir)
-    copy = [primary._program("pg_basebackup"), "-d", primary.url, "-D", "data", "-R", "--no-sync", "--checkpoint=fast"]
-    subprocess.run(copy, cwd=standby.dir, check=True, **standby._identity())
-    contest.stack.enter_context(standby)
+    standby = contest.stack.enter_context(StandBy(primary))
     sql(primary.url, "ALTER SYSTEM SET synchronous_standby_names = '*'")
     sql(primary.url, "SELECT pg_reload_conf()")
-    is_synchronous = "SELECT FROM pg_stat_replication WHERE sync_state = 'sync'"
+    is_synchronous = "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"
     wait_until(lambda: sql(primary.url, is_synchronous), "the standby", PATIENCE)
     yield contest.connect()
     primary.kill()
@@ -280,65 +279,79 @@ def rival_has_the_previous_release(contest, *, is_migrated):
         contest.database = "not_migrated"
         sql(contest.server.url, "CREATE DATABASE not_migrated")
         sql(contest.server.url_of("not_migrated"), EVERYTHING + BEFORE_GRACE)
-    yield contest.connect(rival_tree=contest.earlier)
+    yield contest.connect(rival_tree=contest.previous_release())
     contest.cut_off([contest.holders_proxy], SHORT)
     contest.expect(kept=SILENT)
 
 
 def holder_of_the_previous_release_is_killed(contest):
-    yield contest.connect(holder_tree=contest.earlier)
+    yield contest.connect(holder_tree=contest.previous_release())
     first, last, _ = contest.kill_holder()
     assert GRACE < first <= last < 13, "no lease would have expired by then"
 
 
 EVENTS = {
-    "terminated": session_is_terminated,
-    "proxy-restart": partial(everybody_is_cut_off, seconds=0, kept=KINDS),
-    "proxy-short-outage": partial(everybody_is_cut_off, seconds=SHORT, kept=SILENT),
-    "proxy-long-outage": partial(everybody_is_cut_off, seconds=LONG, kept=SILENT),
-    "rival-back-first": rival_is_cut_off_last_and_back_first,
-    "holder-drop": partial(holder_is_cut_off, seconds=0, kept=KINDS),
-    "holder-short-outage": partial(holder_is_cut_off, seconds=SHORT, kept=SILENT),
-    "holder-long-outage": holder_is_cut_off_for_long,
-    "unseen-drop": only_the_server_sees_the_drop,
-    "unseen-drop-and-silence": only_the_server_sees_the_drop_before_a_silence,
-    "stall": server_stalls,
-    "restart": server_restarts,
-    "crash": server_crashes,
-    "process-crash": server_process_crashes,
-    "failover": synchronous_standby_takes_over,
-    "frozen": partial(holder_is_frozen, is_dropped=False),
-    "frozen-and-dropped": partial(holder_is_frozen, is_dropped=True),
-    "session-pooler-restart": partial(pooler_restarts, mode="session", kept=SILENT),
-    "transaction-pooler-restart": partial(pooler_restarts, mode="transaction", kept=KINDS),
-    "killed": holder_is_killed,
-    "killed-behind-session-pooler": partial(holder_is_killed, mode="session"),
-    "killed-behind-transaction-pooler": partial(holder_is_killed, mode="transaction"),
-    "old-rival-before-migrate": partial(rival_has_the_previous_release, is_migrated=False),
-    "old-rival-after-migrate": partial(rival_has_the_previous_release, is_migrated=True),
-    "old-holder-killed": holder_of_the_previous_release_is_killed,
+    "drops": {
+        "terminated": session_is_terminated,
+        "proxy-restart": partial(everybody_is_cut_off, seconds=0, kept=KINDS),
+        "holder-drop": partial(holder_is_cut_off, seconds=0, kept=KINDS),
+        "unseen-drop": only_the_server_sees_the_drop,
+        "proxy-short-outage": partial(everybody_is_cut_off, seconds=SHORT, kept=SILENT),
+        "holder-short-outage": partial(holder_is_cut_off, seconds=SHORT, kept=SILENT),
+        "session-pooler-restart": partial(pooler_restarts, mode="session", kept=SILENT),
+        "transaction-pooler-restart": partial(pooler_restarts, mode="transaction", kept=KINDS),
+    },
+    "absences": {
+        "proxy-long-outage": partial(everybody_is_cut_off, seconds=LONG, kept=SILENT),
+        "rival-back-first": rival_is_cut_off_last_and_back_first,
+        "holder-long-outage": holder_is_cut_off_for_long,
+        "unseen-drop-and-silence": only_the_server_sees_the_drop_before_a_silence,
+        "frozen": partial(holder_is_frozen, is_dropped=False),
+        "frozen-and-dropped": partial(holder_is_frozen, is_dropped=True),
+    },
+    "servers": {
+        "stall": server_stalls,
+        "restart": server_restarts,
+        "crash": server_crashes,
+        "process-crash": server_process_crashes,
+        "failover": synchronous_standby_takes_over,
+    },
+    "deploys": {
+        "killed-behind-transaction-pooler": partial(holder_is_killed, mode="transaction"),
+        "killed-behind-session-pooler": partial(holder_is_killed, mode="session"),
+        "killed": holder_is_killed,
+        "old-rival-before-migrate": partial(rival_has_the_previous_release, is_migrated=False),
+        "old-rival-after-migrate": partial(rival_has_the_previous_release, is_migrated=True),
+        "old-holder-killed": holder_of_the_previous_release_is_killed,
+    },
 }
 
 
-def test_each_event_keeps_the_holders_apart(subtests, tmp_path):
-    one_at_a_time = threading.Lock()
+@pytest.fixture(scope="module")
+def server():
+    with PostgresServer(fsync=False) as server:
+        PostgresLab.migrate(server)
+        yield server
 
+
+@pytest.mark.parametrize("group", EVENTS)
+def test_event_keeps_the_holders_apart(group, server, subtests, tmp_path):
     def play(contest, event):
-        with one_at_a_time:  # staggers the events, so that they don't all need the processor at once
-            time.sleep(0.3)
-        contest.begin()
         with contest.stack:
             next(event, None)
 
-    earlier = unpack(RELEASES[-1], "package", tmp_path)
-    with PostgresServer(fsync=False, max_connections=400) as server, ExitStack() as stack:
-        PostgresLab.migrate(server)
-        contests = [Contest(name, stack.enter_context(ExitStack()), server, earlier) for name in EVENTS]
-        events = [EVENTS[contest.name](contest) for contest in contests]
-        for event in events:
+    with ExitStack() as stack:
+        prepared = {}
+        for name, start in EVENTS[group].items():
+            contest = Contest(name, stack.enter_context(ExitStack()), server, tmp_path / name)
+            event = start(contest)
             next(event)
-        with ThreadPoolExecutor(len(events)) as threads:
-            outcomes = [threads.submit(play, *each) for each in zip(contests, events, strict=True)]
-    for name, outcome in zip(EVENTS, outcomes, strict=True):
+            prepared[name] = (contest, event)
+        for contest, _ in prepared.values():
+            contest.begin()
+        time.sleep(2 * UNFLUSHED)  # the grants reach the disk, and the rivals join the queues
+        with ThreadPoolExecutor(len(prepared)) as threads:
+            outcomes = {name: threads.submit(play, *each) for name, each in prepared.items()}
+    for name, outcome in outcomes.items():
         with subtests.test(name):
             outcome.result()

@@ -10,7 +10,7 @@ from tests.locks.observing import until_awaited
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
-from tests.support.servers import HasUrl, PostgresServer, RedisServer
+from tests.support.servers import HasUrl, RedisServer
 
 
 @pytest.mark.trial
@@ -28,9 +28,8 @@ class TestSilence:
         cut_off.tell("check", "h")
         assert not cut_off.expect("checked", "h")["held"]
 
-    @pytest.mark.parametrize("gap", ["redis", "nodes"], indirect=True)
     def test_silence_shorter_than_the_window_loses_nothing(self, gap: Gap) -> None:
-        """What was swallowed is sent again on another connection; the one session of postgres would end with it."""
+        """What was swallowed is sent again on another connection."""
         holder = gap.site.holder(**gap.through)
         holder.acquire_and_renew_often("h", "a")
         holder.until_renewed("h")
@@ -69,7 +68,6 @@ class TestSilence:
 
 class TestServer:
     @pytest.mark.trial
-    @pytest.mark.parametrize("own_server", ["redis", "nodes"], indirect=True)
     def test_restart_within_the_window_loses_nothing(self, own_server: OwnServer) -> None:
         server, site = own_server
         holder = site.holder()
@@ -79,7 +77,6 @@ class TestServer:
         holder.until_renewed("h")
 
     def test_waiter_outlives_a_restart(self, own_server: OwnServer) -> None:
-        """On postgres the holder's lease ends with the server, and its release says so."""
         server, site = own_server
         holder, waiter = site.holder(), site.holder()
         holder.acquire("h", "a")
@@ -88,7 +85,7 @@ class TestServer:
         server.kill()
         server.start()
         holder.tell("release", "h")
-        holder.expect("failed" if isinstance(server, PostgresServer) else "released", "h")
+        holder.expect("released", "h")
         waiter.expect("acquired", "w")
 
     @pytest.mark.trial

@@ -45,7 +45,7 @@ async def test_hears_what_is_watched_and_nothing_else(make_backend: MakeBackend)
 
 async def test_closing_the_backend_logs_no_outage(backend: PostgresBackend, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "dref_django")
-    await backend.aexecute([Acquire("lock:a", f"{backend.node_id()}/1", 60_000_000)])
+    await backend.aexecute([Acquire("lock:a", f"{backend.node_id()}/1", 20_000_000)])
     task = backend.listener._task
     backend.close()
     await until(task.done)
@@ -179,7 +179,7 @@ async def test_ping_keeps_a_quiet_connection_up(make_backend: MakeBackend, datab
 
 async def test_process_that_only_takes_free_locks_listens_once_it_has_a_feed(make_backend: MakeBackend) -> None:
     backend, other = make_backend(), make_backend()
-    backend.execute([Acquire("free", f"{backend.node_id()}/1", 10**9)])
+    backend.execute([Acquire("free", f"{backend.node_id()}/1", 10**7)])
     channels = event_loop.submit(backend.listener._query("SELECT count(*) FROM pg_listening_channels()"))
     assert channels.result(PATIENCE) == (0,)
     waiter = f"{backend.node_id()}/2"
@@ -284,7 +284,7 @@ async def test_first_attempt_to_listen_again_succeeds(make_backend: MakeBackend,
 async def test_first_feed_is_not_up_while_the_connection_is_down(make_backend: MakeBackend, through: TcpProxy) -> None:
     """Its LISTEN waits behind a heartbeat that gets no reply."""
     backend = make_backend(heartbeat=0.01)
-    backend.execute([Acquire("a", f"{backend.node_id()}/1", 10**9)])
+    backend.execute([Acquire("a", f"{backend.node_id()}/1", 10**7)])
     through.blackhole()
     await until(backend.listener._query_lock.locked)
     listening = Listening(backend)

@@ -3,7 +3,7 @@
 Before that source changes a stored value, its copies get the old one (`lifecycle/copies.py`). Copying itself reads
 nothing: it must work in an outage, and the rows of `setUpTestData()` must go on following the backend.
 
-On an instance's `_state`, `ref_copies` has its copies, and `ref_sources` the sets in which it is a copy.
+On an instance's `_state`, `ref_copies` has its copies, and `ref_source` those of the instance that it was copied from.
 """
 
 import copy
@@ -15,28 +15,40 @@ from django.db import models
 
 
 class _Copies:
-    """The living copies of one instance, including copies of those."""
+    """The living copies of one instance. They keep this object alive, so it can outlive that instance."""
 
-    def __init__(self) -> None:
+    def __init__(self, source: models.Model, parent: _Copies | None) -> None:
+        self.source = weakref.ref(source)
         self.rows: weakref.WeakValueDictionary[int, models.Model] = weakref.WeakValueDictionary()
+        self.children: weakref.WeakValueDictionary[int, _Copies] = weakref.WeakValueDictionary()
+        """The copies of those copies."""
+        while parent and parent.source() is None:  # or `row = copy(row)` in a loop would build an endless chain
+            parent = parent.parent
+        self.parent: _Copies | None = parent
+        if parent:
+            parent.children[id(self)] = self
 
     def __reduce__(self) -> Any:
         """Pickles as an empty tuple, because an unpickled instance has no copies."""
         return tuple, ()
 
 
-class _Sources(list[weakref.ref[_Copies]]):
-    def __reduce__(self) -> Any:
-        return tuple, ()
-
-
 def of(row: models.Model) -> list[models.Model]:
-    """Returns the instance's living copies."""
+    """Returns the instance's living copies, including copies of those."""
     copies = vars(row._state).get("ref_copies")
     if not copies:
         return []
+    found = []
+    waiting = [copies]
+    for each in waiting:  # grows
+        found += _living(each.rows)
+        waiting += _living(each.children)
+    return found
+
+
+def _living[T](objects: weakref.WeakValueDictionary[int, T]) -> list[T]:
     # Not `values()`, because another thread may add a copy meanwhile.
-    return [each for reference in copies.rows.valuerefs() if (each := reference()) is not None]
+    return [each for reference in objects.valuerefs() if (each := reference()) is not None]
 
 
 def install(model: Any) -> None:
@@ -67,12 +79,9 @@ def _linking(model: Any, name: str, default: Callable[..., Any]) -> Callable[...
 
 def _link(source: Any, made: Any) -> None:
     if not vars(source._state).get("ref_copies"):
-        source._state.ref_copies = _Copies()
-    earlier = [reference() for reference in vars(source._state).get("ref_sources", ())]
-    sets = [each for each in (*earlier, source._state.ref_copies) if each is not None]
-    for each in sets:
-        each.rows[id(made)] = made
-    made._state.ref_sources = _Sources(map(weakref.ref, sets))
+        source._state.ref_copies = _Copies(source, vars(source._state).get("ref_source") or None)
+    source._state.ref_copies.rows[id(made)] = made
+    made._state.ref_source = source._state.ref_copies
     vars(made._state).pop("ref_copies", None)
 
 

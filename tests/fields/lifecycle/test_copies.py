@@ -1,6 +1,7 @@
 """An instance keeps its values when it is saved as another row."""
 
 import pickle
+import tracemalloc
 from contextlib import contextmanager
 from copy import copy as shallow_copy
 from copy import deepcopy
@@ -360,3 +361,22 @@ class TestCopiedInstance:
         one, other = duplicate(source), duplicate(source)
         one.stock.decrement()
         assert (source.stock.loaded, other.stock.loaded) == (6, 6)
+
+    def test_keeps_its_value_if_the_copies_in_between_are_gone(self, duplicate):
+        article = loaded(Article.objects, stock=7)
+        last = duplicate(duplicate(duplicate(duplicate(article))))
+        article.stock.decrement()
+        assert last.stock.loaded == 7
+
+    def test_series_of_copies_takes_linear_memory(self, duplicate):
+        rows = [loaded(Article.objects, stock=7)]
+        tracemalloc.start()
+        try:
+            for _ in range(300):
+                rows.append(duplicate(rows[-1]))
+            used, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert used < 10_000 * len(rows)
+        rows[0].stock.decrement()
+        assert rows[-1].stock.loaded == 7

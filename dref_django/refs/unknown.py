@@ -1,6 +1,9 @@
 """The rule for a value that cannot be read: a page shows it as nothing and is not cached. Everything else raises.
 
 A page is a template that was given the request that is being served. Any other text may be a mail, or be stored.
+
+A value that was deleted with its row is *gone*. A healthy site meets that whenever a list is older than a deletion, so
+a page also leaves out each condition and loop on such a value.
 """
 
 from typing import Any, NoReturn, Self
@@ -29,8 +32,14 @@ class Unknown(str):
     def _raise(self, *_: object) -> NoReturn:
         raise self.error
 
-    __len__ = __iter__ = __contains__ = __hash__ = _raise  # `bool()` asks for the length
+    __bool__ = __iter__ = __contains__ = __hash__ = _raise
     __eq__ = __ne__ = __lt__ = __le__ = __gt__ = __ge__ = _raise
+
+    def __len__(self) -> int:
+        """Raises, unless the value is gone: `{% for %}` then makes no pass."""
+        if not is_gone(self.error):
+            raise self.error
+        return 0
 
     def __getnewargs__(self) -> tuple[Any]:
         return (self.error,)
@@ -40,11 +49,18 @@ class Unknown(str):
         return Unknown(self.error)
 
 
+def is_gone(error: Exception) -> bool:
+    """Whether the error says that a value was deleted with its row."""
+    return getattr(error, "is_gone", False)
+
+
 def leave_out(error: DRefError, context: Context | None) -> None:
     """Lets the current response go without a value, and keeps it out of caches. Raises `error` if it is not a page.
 
     `context` is that of the template. A caller that has none, such as Jinja, may leave a value out during any request.
     """
+    if is_gone(error) and _has_request(context):  # it will not come back, so caches may keep the gap
+        return
     is_page = context is None or is_error_page(context) or _has_request(context)
     if not is_page or is_in_cached_fragment():
         raise error

@@ -187,10 +187,12 @@ def _had_field(row: Any, field: str) -> bool:
 
 
 def values_lost(row: models.Model) -> UnsavedRow:
-    return UnsavedRow(
+    error = UnsavedRow(
         f"The ref fields of this {row._meta.label} were deleted with its row. To use them afterwards, load the row "
         "with with_refs() before the deletion, or assign their values."
     )
+    error.is_gone = True
+    return error
 
 
 def recorded_namespace(row: models.Model, field: DRefField[Any]) -> str:

@@ -176,6 +176,29 @@ class TestListThatRacesWithADeletion:
     def test_in_the_admin(self, rows):
         assert [admin.utils.lookup_field("stock", row)[2] for row in rows] == ["(unavailable)", 7]
 
+    @pytest.mark.parametrize(
+        ("text", "shown"),
+        [
+            ("{% if row.featured %}a{% else %}b{% endif %}", "b"),
+            ("{% if row.stock > 9 %}a{% elif row.pk %}b{% endif %}", "b"),
+            ("{% with left=row.stock %}{% if left %}a{% else %}b{% endif %}{% endwith %}", "a"),
+            ("{% if row.stock.loaded %}a{% else %}b{% endif %}", "a"),
+            ("{% if_flag row.featured %}a{% else %}b{% endif_flag %}", "b"),
+            ("{{ row.featured|yesno }}", "no"),
+            ("{% for name in row.reactions %}{{ name }}{% endfor %}", "like"),
+            ("{% cache 0 card %}{{ row.stock }}{% endcache %}", "7"),
+        ],
+    )
+    def test_on_a_page(self, memory, text, shown):
+        gone = Article.objects.create(stock=40, featured=True, reactions={"wow": 1})
+        Article.objects.create(stock=7, reactions={"like": 1})
+        rows = list(Article.objects.order_by("pk"))
+        gone.delete()
+        page = Template("{% load cache dref %}{% for row in rows %}[" + text + "]{% endfor %}")
+        assert page.render(Context({"rows": rows, "request": HttpRequest()})) == f"[][{shown}]"
+        with pytest.raises(UnsavedRow):  # a mail must not go out with a gap
+            page.render(Context({"rows": rows}))
+
     def test_in_a_dump(self, rows):
         dumped = serializers.serialize("python", rows, object_count=2)
         assert [each["fields"].get("stock") for each in dumped] == [None, 7]

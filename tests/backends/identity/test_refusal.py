@@ -210,6 +210,30 @@ def test_call_that_waits_for_a_restart_is_refused(site):
         worker.end()
 
 
+PEEK_IN_LOOP = ("async def peek(): return tried(closed.peek)", "error = lambda: str(asyncio.run(peek()))")
+
+
+def test_read_that_is_not_sent_names_the_way_out(site):
+    worker = lost(site).start()
+    worker(*DECLARE, *PEEK_IN_LOOP, "tried(closed.peek)")
+    error = worker("error()")
+    assert "did not wait" in error
+    assert "manage.py dref accept" in error
+
+
+@trial
+def test_read_that_is_not_sent_names_the_way_out_after_a_restart(site):
+    with RedisServer(appendonly=False) as server:
+        site.use("redis", {"URL": server.url})
+        worker = site.running()
+        worker(*DECLARE, *PEEK_IN_LOOP, "views.peek()")
+        server.kill()
+        assert "emptied" not in worker("error()")
+        server.start()
+        assert worker("until(lambda: 'manage.py dref accept' in error())")
+        worker.end()
+
+
 def test_process_that_was_idle_during_a_loss_and_its_end_goes_on(site):
     worker = site.start()
     assert not worker(AFTER_PAUSE, "manage('migrate')", "views.increment(41)", "is_lost()")

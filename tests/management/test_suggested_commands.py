@@ -100,4 +100,4 @@ def test_values_under_a_former_name():
 
 def test_values_in_a_former_backend():
     hint = Unclaimed(NAME, [], using=("old store", "new store")).hint
-    assert arguments(hint) == ["copy", "--from", "old store", "--to", "new store", "--once"]
+    assert arguments(hint) == ["rename", NAME, NAME, "--from-backend", "old store"]

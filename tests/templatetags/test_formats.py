@@ -66,7 +66,10 @@ class Spoken(enum.Enum):
 @pytest.mark.django_db
 def test_choice_of_a_model_field_is_its_label():
     ticket = Ticket.objects.create(title="a", state="done")
-    assert element(ticket.state) == ("Closed", {"labels": [["new", "Just opened"], ["done", "Closed"]]})
+    assert element(ticket.state) == (
+        "Closed",
+        {"labels": [["new", "Just opened"], ["held", "Waiting"], ["done", "Closed"]]},
+    )
 
 
 @pytest.mark.parametrize(("member", "text"), [(Word.TEA, "tea"), (Rights(3), "3"), (Spoken.ONE, "the first")])

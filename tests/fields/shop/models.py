@@ -94,7 +94,9 @@ class Ticket(models.Model):
     """Fields that validate."""
 
     title = models.CharField(max_length=40)
-    state = DRefField("Where it is", default="new", choices=[("new", "Just opened"), ("done", "Closed")])
+    state = DRefField(
+        "Where it is", default="new", choices=[("new", "Just opened"), ("held", "Waiting"), ("done", "Closed")]
+    )
     priority = DRefCounterField(validators=[MinValueValidator(0)])
     tags = DRefField[list[str]](default=list)
 

@@ -79,7 +79,7 @@ def stop_with_full_buffers(server, view, user):
 def close_after_the_last_chunk(server, view, user):
     for _ in range(10):  # the disconnect races with the end of the generator
         with server.answer(view, user, "end") as response:
-            assert response.read(12) == b"word" * 3
+            assert first_bytes(response, 12) == b"word" * 3
 
 
 def meet_an_error_of_the_model(server, view, user):

@@ -50,7 +50,7 @@ anything = DRef[object]("anything")
 greeting = DRef("greeting", type=str)
 perhaps = DRef("perhaps", default=None, type=Limits | None)
 assert_type(perhaps, DRef[Limits | None])
-assert_type(DRef("motto", type=str | None), DRef[str | None])
+assert_type(DRef("motto", default="Welcome", type=str | None), DRef[str | None])
 assert_type(DRef("theme", default="dark", type=Literal["light", "dark"]), DRef[Literal["light", "dark"]])
 one_price: DRef[float] = DRef("price", default=0.5)
 

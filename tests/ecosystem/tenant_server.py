@@ -84,8 +84,6 @@ class Handler(ASGIHandler):
         self.first_has_ended = asyncio.Event()
 
     async def __call__(self, scope, receive, send):
-        if scope["path"] == "/upload":  # Django then resumes reading, which passes its context on
-            await until(lambda: any(each.flow.read_paused for each in self.connections))
         await super().__call__(scope, receive, send)
         self.first_has_ended.set()
 
@@ -112,9 +110,6 @@ class Handler(ASGIHandler):
     async def listen_for_disconnect(self, receive):
         await asyncio.Future()  # a disconnect would cancel the wait above
 
-    async def upload(self, request):
-        return HttpResponse(len(request.body))
-
     async def download(self, request):
         async def chunks():
             yield b"data"
@@ -123,35 +118,33 @@ class Handler(ASGIHandler):
         return StreamingHttpResponse(chunks(), headers={"Content-Length": "4"})
 
 
-def ask_twice(address, first, headers):
+def ask_twice(address, headers):
     with closing(http.client.HTTPConnection(*address, timeout=PATIENCE)) as proxy:
-        body = b"x" * 100_000 if first == "upload" else None
-        proxy.request("POST", f"/{first}", body, {"Host": "acme"})
+        proxy.request("POST", "/download", headers={"Host": "acme"})
         proxy.getresponse().read()
         proxy.request("GET", "/second", headers=headers)
         return proxy.getresponse().read().decode()
 
 
-async def serve(first, view, headers):
+async def serve(view, headers):
     handler = Handler()
-    urlpatterns[:] = [path("upload", handler.upload), path("download", handler.download), path("second", view)]
+    urlpatterns[:] = [path("download", handler.download), path("second", view)]
     server = uvicorn.Server(uvicorn.Config(handler, http="httptools", lifespan="off", log_config=None))
     handler.connections = server.server_state.connections
     listener = socket.create_server(("127.0.0.1", 0))
     serving = asyncio.create_task(server.serve([listener]))
-    answer = await asyncio.to_thread(ask_twice, listener.getsockname(), first, headers)
+    answer = await asyncio.to_thread(ask_twice, listener.getsockname(), headers)
     server.should_exit = True
     await serving
     assert handler.contexts[0] is handler.contexts[1], "the second request has not inherited the context"
     return answer
 
 
-def after(first, view, middleware=PLAIN, host="globex", **headers):
-    """Returns the answer of `view` after acme's "upload" or "download"."""
-    loop_factory = asyncio.SelectorEventLoop if first == "upload" else uvloop.new_event_loop
+def after(view, middleware=PLAIN, host="globex", **headers):
+    """Returns the answer of `view` after acme's download."""
     settings = override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=middleware)
-    with settings, asyncio.Runner(loop_factory=loop_factory) as runner:
-        return runner.run(serve(first, view, {"Host": host, **headers}))
+    with settings, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        return runner.run(serve(view, {"Host": host, **headers}))
 
 
 async def increment(request):

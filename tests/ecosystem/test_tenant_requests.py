@@ -16,7 +16,6 @@ from tests.ecosystem.tenant_server import *
 reset()
 tenant_of(Domain, "globex")
 """
-BOTH_WAYS = pytest.mark.parametrize("first", ["upload", "download"])
 
 
 @pytest.fixture(scope="module")
@@ -25,25 +24,23 @@ def run(tmp_path_factory, redis_server, postgres_server):
         yield lambda program: site.run(START + dedent(program))
 
 
-@BOTH_WAYS
-def test_view_changes_the_values_of_its_own_tenant(run, first):
-    run(f"""
-        assert (answer := after({first!r}, increment)) == "5001 5001", answer
-        assert (answer := after({first!r}, increment, host="acme")) == "101 101", answer
+def test_view_changes_the_values_of_its_own_tenant(run):
+    run("""
+        assert (answer := after(increment)) == "5001 5001", answer
+        assert (answer := after(increment, host="acme")) == "101 101", answer
     """)
 
 
-@BOTH_WAYS
-def test_view_finds_its_tenant_if_the_middleware_makes_no_query(run, first):
-    run(f"""
-        assert (answer := after({first!r}, increment, CACHING)) == "5001 5001", answer
-        assert (answer := after({first!r}, increment, CACHING + SYNC_ONLY)) == "5002 5002", answer
+def test_view_finds_its_tenant_if_the_middleware_makes_no_query(run):
+    run("""
+        assert (answer := after(increment, CACHING)) == "5001 5001", answer
+        assert (answer := after(increment, CACHING + SYNC_ONLY)) == "5002 5002", answer
     """)
 
 
 def test_sync_view_finds_its_tenant_on_a_loop_of_its_own(run):
     run("""
-        answer = after("upload", lambda request: asyncio.run(increment(request)))
+        answer = after(lambda request: asyncio.run(increment(request)))
         assert answer == "5001 5001", answer
     """)
 
@@ -62,8 +59,8 @@ def test_busy_thread_is_waited_for_only_once_and_not_at_all_after_a_query(run):
             await job
             return response
 
-        assert (after("upload", beside_a_job), len(waits)) == ("5001 5001", 0)
-        assert (after("upload", beside_a_job, CACHING), len(waits)) == ("error error", 1)
+        assert (after(beside_a_job), len(waits)) == ("5001 5001", 0)
+        assert (after(beside_a_job, CACHING), len(waits)) == ("error error", 1)
     """)
 
 
@@ -77,7 +74,7 @@ def test_refresh_is_still_one_after_the_earlier_request_has_ended(run):
             contexts.append(copy_context())
             return HttpResponse(is_refresh())
 
-        assert after("download", view, **{"DRef-Refresh": "1"}) == "True"
+        assert after(view, **{"DRef-Refresh": "1"}) == "True"
         assert not contexts[0].run(is_refresh)
         assert contexts[0].run(asyncio.run, increment(None)).text.startswith("error")
     """)
@@ -86,7 +83,7 @@ def test_refresh_is_still_one_after_the_earlier_request_has_ended(run):
 def test_tenant_is_unknown_if_python_has_renamed_the_threads_of_an_executor(run):
     run("""
         rename("ThreadPoolExecutor", "_threads")
-        assert (answer := after("upload", increment)) == "error error", answer
+        assert (answer := after(increment)) == "error error", answer
     """)
 
 

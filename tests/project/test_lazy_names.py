@@ -32,6 +32,12 @@ django.setup()
 """
 
 
+IMPORT_ALL = """
+import pathlib, importlib
+for path in pathlib.Path("dref_django").rglob("*.py"):
+    if "lazy " in path.read_text() and "admin" not in path.parts and path.name != "admin.py":
+        importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+"""
 READ_ALL = """
 import sys
 seen = set()
@@ -73,11 +79,9 @@ def test_signature_and_help_work_on_every_public_name(name):
     "start",
     [
         "import dref_django.testing.pytest_plugin",
-        SETUP + "django.template.Template('{% load dref %}')",
-        SETUP.replace('["dref_django"]', '["django.contrib.auth", "django.contrib.contenttypes", "dref_django"]')
-        + "import dref_django.urls",
+        SETUP + IMPORT_ALL,
     ],
-    ids=["without settings", "without other apps", "with live pages"],
+    ids=["without settings", "without other apps"],
 )
 def test_every_lazy_name_can_be_read(start):
     """freezegun reads every attribute of every loaded module."""

@@ -9,10 +9,11 @@ SHORTAGES = ["no_threads", "no_descriptors"]
 DOWN = {"options": {"URL": f"redis://127.0.0.1:{DEAD_PORT}/0"}, "timeout": 0.1}
 
 
+@pytest.mark.trial
 def test_holder_without_descriptors_learns_that_postgres_has_ended_its_session(exit_code, own_postgres_tables):
     program = f"""
         from django.db import connections
-        held = lock("billing", ttl=FOR_EVER).acquire()
+        held = lock("billing").acquire()  # a long ttl would count in full
         with connections[{own_postgres_tables!r}].cursor() as cursor, no_descriptors():
             cursor.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "

@@ -1,4 +1,4 @@
-"""The articles: rows with live counters and a flag, sorted by a score that the database mirrors."""
+"""The articles: rows with live counters and a flag, and a ranking by a score that the database mirrors."""
 
 from typing import Final
 
@@ -17,11 +17,11 @@ VIEWS: Final = (4812, 3107, 2240, 1985, 1203, 866, 412, 97)
 
 @require_GET
 def articles(request: HttpRequest) -> HttpResponse:
-    """One query, and one round trip per ref field."""
+    """One query for each list, and one round trip per ref field."""
     _make_up_readers()
     shown = max(refs.articles_shown.get(), 1)
-    rows = Article.objects.order_by("-score", "pk")[:shown]  # type: ignore[misc]
-    return page(request, "articles", articles=rows)
+    ranking = Article.objects.order_by("-score", "pk")[:shown]  # type: ignore[misc]
+    return page(request, "articles", articles=Article.objects.order_by("pk")[:shown], ranking=ranking)
 
 
 @require_POST

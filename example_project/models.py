@@ -60,9 +60,12 @@ class Order(models.Model):
 
     placed = models.DateTimeField(default=timezone.now, db_index=True)
     customer = models.CharField(max_length=60)
+    product = models.ForeignKey(Product, models.PROTECT, null=True, editable=False, related_name="orders")
     item = models.CharField(max_length=60)
     total = models.DecimalField(max_digits=8, decimal_places=2)
     status = models.CharField(max_length=10, choices=Status, default=Status.PAID)
+    key = models.UUIDField(null=True, unique=True, editable=False)
+    """The idempotency key of the form that has placed it."""
 
     objects: ClassVar[models.Manager[Order]] = models.Manager()
 

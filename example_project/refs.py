@@ -17,7 +17,7 @@ from django.core.validators import (
 
 from dref_django import Counter, DRef, Flag, Limit, Log, track
 
-from .models import Item, Order, Product
+from .models import Delivery, Item, Order, Product
 
 ACTIVITIES: Final = 6
 ARTICLES: Final = 8
@@ -124,8 +124,9 @@ class ShopSettings:
 
 
 # The shop.
-orders_changed = track(Order, name="demo.shop.orders-changed")
-products_changed = track(Product, live=["stock"], name="demo.shop.products-changed")
+track(Order, by=["product"], name="demo.shop.orders-changed")
+track(Product, live=["stock"], name="demo.shop.products-changed")
+track(Delivery, name="demo.shop.deliveries-changed")
 shipping = DRef("demo.shop.shipping", default=Shipping())
 has_readers = DRef("demo.shop.has-readers", default=False)
 

@@ -1,6 +1,8 @@
-"""Lets two of the demo's orders race for the last piece of an item, and says which stocks, orders and errors result."""
+"""Lets two of the demo's orders race, for the last piece or with one key, and says what results."""
 
 from contextlib import suppress
+from functools import partial
+from uuid import uuid4
 
 import django
 from django.core.management import call_command
@@ -18,13 +20,16 @@ def main():
     trade.make_up_a_past()
     teapot = Product.objects.filter(item=Item.TEAPOT)
 
-    def buy():
+    product = teapot.get()
+
+    def buy(key):
         with suppress(trade.Refused):
-            trade.place_order(Item.TEAPOT, "Ann")
+            trade.place_order(product, "Ann", key)
 
-    def prepare():
-        teapot.update(stock=1)
+    def prepare(stock, keys):
+        teapot.update(stock=stock)
         Order.objects.all().delete()
-        return [buy, buy], lambda: (teapot.get().stock, Order.objects.count())
+        return [partial(buy, key) for key in keys], lambda: (teapot.get().stock, Order.objects.count())
 
-    say("raced", *interrupt_everywhere(prepare))
+    say("raced", *interrupt_everywhere(partial(prepare, 1, [uuid4(), uuid4()])))
+    say("repeated", *interrupt_everywhere(partial(prepare, 2, [uuid4()] * 2)))

@@ -2,11 +2,13 @@
 
 import re
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
 from pathlib import Path
 from urllib.error import HTTPError
+from uuid import uuid4
 
 import pytest
 
@@ -28,6 +30,14 @@ def test_change_goes_from_one_process_to_a_websocket_of_the_other(backend: str) 
     assert done.returncode == 0, done.stderr
     ports = re.findall(r"http://127\.0\.0\.1:(\d+)/", done.stdout)
     assert len(set(ports)) == min(2, PROCESSES[backend])  # from the first to the last
+
+
+def test_port_that_is_taken_is_refused() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        command = [*COMMAND, "--backend", "memory", "--port", str(port)]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert (done.returncode, done.stderr.split(". ")[0]) == (1, f"Port {port} is taken")
 
 
 def test_three_nodes_stop_without_a_word(tmp_path: Path) -> None:
@@ -96,7 +106,11 @@ def test_shop_says_what_came_of_an_order() -> None:
     with Demo("memory") as demo:
         visitor = Visitor(demo.addresses[0])
         visitor.load()
-        assert visitor.post("shop/buy/5/").endswith(": Iron teapot, for €64.00.")
+        key = str(uuid4())
+        thanks = visitor.post("shop/buy/5/", key=key)
+        assert thanks.endswith(": Iron teapot, for €64.00.")
+        assert visitor.post("shop/buy/5/", key=key) == thanks
+        assert refusal(visitor, "shop/buy/1/", key="nonsense")[0] == 400
         assert refusal(visitor, "shop/buy/5/") == (409, "Iron teapot is sold out. Nothing was ordered.")
         visitor.post("shop/deliver/")
         assert "Last delivery: <b>20 pieces of Iron teapot</b>" in visitor.load()

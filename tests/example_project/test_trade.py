@@ -11,7 +11,7 @@ from tests.support.forked import Python
 pytestmark = pytest.mark.trial
 
 
-def test_last_piece_is_sold_once(postgres_server, tmp_path):
+def test_last_piece_and_repeated_key_are_sold_once(postgres_server, tmp_path):
     with new_database(postgres_server.url) as database:
         url = "postgres://{USER}:{PASSWORD}@{HOST}:{PORT}/{NAME}".format(**database)
         environment = {
@@ -24,5 +24,7 @@ def test_last_piece_is_sold_once(postgres_server, tmp_path):
         program = "from tests.example_project.last_piece import main; main()"
         with Conversation(Python(program, env=environment)) as demo:
             results, errors = demo.hears("raced")
+            repeated, more_errors = demo.hears("repeated")
+    assert ([tuple(result) for result in repeated], more_errors) == ([(1, 1)], [])
     assert errors == []
     assert [tuple(result) for result in results] == [(0, 1)]

@@ -2,11 +2,18 @@
 
 import { compareAndSet, DRefError, increment, status, watch } from "../dref_django/dref.js";
 
-const TIMEOUT = 15000; // milliseconds
-const NOT_SENT = "Not sent: this page's process is down. Start it again, or use another port.";
+// Milliseconds.
+const TIMEOUT = 15000;
+const SHOWN = 8000; // for which a message stays
+const DOUBLE_CLICK = 800;
+
 const NO_ANSWER = "No answer from this page's process. Check whether it worked before you try again.";
 
 const answer = document.getElementById("answer");
+const notSent = document.getElementById("not-sent");
+const keys = new Map(); // by a form's action: the idempotency key that has had no answer yet
+const busy = new Set(); // actions
+let expiry = 0;
 const shop = { closed: false, version: 0 };
 
 /** What a form with that `data-change` does over the page's own connection. */
@@ -15,9 +22,11 @@ const changes = {
   maintenance: () => compareAndSet("demo.maintenance", shop.version, !shop.closed),
 };
 
-function tell(text, isGood = false) {
-  answer.textContent = text;
+function tell(message, isGood = false) {
+  answer.replaceChildren(...(message ? [message] : []));
   answer.classList.toggle("bad", !isGood);
+  clearTimeout(expiry);
+  expiry = setTimeout(() => answer.replaceChildren(), SHOWN);
 }
 
 /** Returns whether that settled it; else the form is posted. */
@@ -33,8 +42,8 @@ async function settled(name) {
   }
 }
 
-async function post(form, button) {
-  const body = new FormData(form, button);
+/** Returns whether the server has answered. If not, the change may or may not have been made. */
+async function post(form, body) {
   const wasDown = status.state === "reconnecting";
   try {
     const headers = { "X-Requested-With": "fetch" };
@@ -43,19 +52,48 @@ async function post(form, button) {
     tell(isOurs ? await response.text() : `That failed with status ${response.status}. Reload the page.`, response.ok);
     const { text } = form.elements;
     if (response.ok && text?.value === body.get("text")) form.reset();
+    return isOurs;
   } catch (error) {
     // A process that died or froze during the request may have saved the change.
-    tell(wasDown && error.name !== "TimeoutError" ? NOT_SENT : NO_ANSWER);
+    tell(wasDown && error.name !== "TimeoutError" ? notSent.content.cloneNode(true) : NO_ANSWER);
+    return false;
   }
+}
+
+/**
+ * Posts a form that must take effect once. The server ignores a repeated key, so the key stays until the server has
+ * answered. The form is busy until then, and at least for the length of a double click.
+ */
+async function postOnce(form, body) {
+  const { action } = form;
+  if (busy.has(action)) return;
+  busy.add(action);
+  form.ariaBusy = "true";
+  if (!keys.has(action)) keys.set(action, crypto.randomUUID());
+  body.set("key", keys.get(action));
+  tell("");
+  const [isAnswered] = await Promise.all([post(form, body), new Promise((done) => setTimeout(done, DOUBLE_CLICK))]);
+  if (isAnswered) keys.delete(action);
+  busy.delete(action);
+  form.ariaBusy = null;
 }
 
 // On the document, because blocks add forms.
 document.addEventListener("submit", async (event) => {
   event.preventDefault();
+  const body = new FormData(event.target, event.submitter);
+  if (body.has("key")) return postOnce(event.target, body);
   tell("");
-  if (!(await settled(event.target.dataset.change))) await post(event.target, event.submitter);
+  if (!(await settled(event.target.dataset.change))) await post(event.target, body);
 });
-answer.addEventListener("click", () => tell(""));
+
+// A message about a process that was down ends when the page is live again.
+let wasLive = false;
+document.addEventListener("dref:status", () => {
+  const isLive = status.state === "connected";
+  if (isLive && !wasLive && answer.textContent.startsWith("Not sent")) tell("");
+  wasLive = isLive;
+});
 
 watch("demo.maintenance", (closed, { version, deleted }) => {
   Object.assign(shop, { closed, version: deleted ? 0 : version });

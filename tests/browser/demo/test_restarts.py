@@ -46,6 +46,7 @@ def test_leader_is_killed_and_its_pages_and_the_others_are_right_again(
         orphan.evaluate("void (document.querySelector('#text').value = 'Anybody there?')")
         orphan.click(".say button")
         orphan.wait_for("document.querySelector('#answer').textContent.startsWith('Not sent')")
+        assert orphan.evaluate("document.querySelector('#answer a').port") in rest
         assert orphan.evaluate("document.querySelector('#text').value") == "Anybody there?"
         assert orphan.text("dref-status").startswith("connection lost, values as of ")
         clicks = clicked(demo, ports.index(rest[0]), other)  # missed by the orphan
@@ -57,6 +58,7 @@ def test_leader_is_killed_and_its_pages_and_the_others_are_right_again(
         orphan.wait_for(shows("#clicks", clicks))
         orphan.wait_for(leader_among(rest))
         assert orphan.text("dref-status") == "live"
+        assert orphan.text("#answer") == ""
         for page in (other, orphan):
             page.wait_for(role_is(old, "follower"))
 

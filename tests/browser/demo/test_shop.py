@@ -12,7 +12,6 @@ from example_project.people import OWNER
 from tests.browser.admin.staff import SUBMIT, logged_in
 from tests.browser.demo.accessibility import LIVE, faults
 
-FIRST_ROW = "document.querySelector('#latest tbody tr')"
 TEAPOTS = "document.querySelector('#product-5 .stock').innerText.trim()"
 
 
@@ -61,15 +60,70 @@ def test_last_teapot_is_sold_once_and_another_page_follows(demo, chrome):
         assert not watching.complaints
         watching.click("#product-5 .buy")
         watching.wait_for_text("#answer", "Iron teapot is sold out. Nothing was ordered.")
-        watching.click("#answer")
 
         likes = int(watching.text("#shelf button dref-value"))
         ordering.click("#shelf button")
         watching.wait_for_text("#shelf button dref-value", str(likes + 1))
 
-        watching.click("#latest tbody button")
-        ordering.wait_for(f"{FIRST_ROW}.querySelector('.badge') !== null")
+        watching.click("#product-5 a")
+        watching.wait_for(f"document.querySelector('#product-orders') && {LIVE}")
+        watching.click("#product-orders tbody tr:last-child button")
+        ordering.wait_for_text("#latest tbody .badge", "Shipped")
+        watching.wait_for_text("#product-orders tbody tr:last-child .badge", "Shipped")
         assert not ordering.complaints
+
+
+def test_double_click_buys_once_and_its_message_covers_nothing_and_expires(chrome, get_demo):
+    address = get_demo("memory").addresses[0]
+    visitor = shopper(address)
+    with chrome.page() as page:
+        page.look(width=390, height=800, scheme="light")
+        opened(page, address)
+        orders = int(page.text("#orders"))
+        places = "JSON.stringify([...document.querySelectorAll('nav a, .buy')].map((e) => e.getBoundingClientRect().y))"
+        before = page.evaluate(places)
+        # The second click comes after the answer, as from a fast server.
+        page.evaluate("""{
+            const [answer, button] = ["#answer", "#product-1 .buy"].map((each) => document.querySelector(each));
+            const sooner = setTimeout;
+            const byHand = { 800: "rest", 8000: "expire" };
+            window.setTimeout = (run, wait, ...more) =>
+                wait in byHand ? void (window[byHand[wait]] = run) : sooner(run, wait, ...more);
+            new MutationObserver((_, observer) => {
+                if (!answer.textContent) return;
+                observer.disconnect();
+                sooner(() => button.click(), 120);
+                sooner(() => (window.hasClicked = true), 121);
+            }).observe(answer, { childList: true });
+            button.click();
+        }""")
+        page.wait_for("window.hasClicked && document.querySelector('#answer').textContent.startsWith('Thank you')")
+        assert f'id="orders">{orders + 1}<' in visitor.load()
+        assert page.evaluate("document.querySelector('#product-1 .buy').form.ariaBusy") == "true"
+        assert page.evaluate(places) == before
+        assert page.evaluate("""{
+            const boxOf = (selector) => document.querySelector(selector).getBoundingClientRect();
+            const [nav, answer, header] = ["nav", "#answer", "header"].map(boxOf);
+            nav.bottom <= answer.top && answer.bottom <= header.top;
+        }""")
+        page.evaluate("void (rest(), expire())")
+        assert page.text("#answer") == ""
+        page.wait_for("!document.querySelector('#product-1 .buy').form.ariaBusy")
+        page.click("#product-1 .buy")
+        page.wait_for_text("#orders", str(orders + 2))
+
+
+def test_likes_change_the_ranking_and_move_no_button(chrome, get_demo):
+    with chrome.page() as page:
+        opened(page, get_demo("memory").addresses[0] + "articles/")
+        like = "#articles tbody tr:last-child [aria-label^=Like]"
+        title = page.text("#articles tbody tr:last-child th").split(" featured")[0].strip()
+        rows = "[...articles.tBodies[0].rows].map((row) => row.id).join()"
+        before = page.evaluate(rows)
+        for _ in range(3):
+            page.click(like)
+        page.wait_for_text("#ranking li", title)
+        assert page.evaluate(rows) == before
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1100), ("dark", 320)])
@@ -102,7 +156,7 @@ def test_job_moves_its_bar_and_the_pictures_of_the_readme_are_taken(chrome, get_
             assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == width
 
 
-@pytest.mark.parametrize(("place", "label"), [(2, "Rows"), (3, "Lock"), (4, "Settings")])
+@pytest.mark.parametrize(("place", "label"), [(2, "Articles"), (3, "Lock"), (4, "Settings")])
 def test_menu_leads_to_pages_that_fit_and_are_accessible(chrome, get_demo, pictures, place, label):
     with chrome.page() as page:
         opened(page, get_demo("memory").addresses[0])

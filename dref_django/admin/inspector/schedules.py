@@ -26,6 +26,9 @@ class Press(NamedTuple):
     actor: str
     using: str
     seen: datetime | None
+    """When the user requested their last run that the page knew to have started."""
+    queued: datetime | None
+    """When the run was requested that the page showed as queued."""
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
@@ -77,9 +80,11 @@ def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
     if button != "forget" and find_schedule(name) is None:  # a deploy may have removed it since the page was loaded
         return action.not_done(_("There is no schedule %(name)s. Nothing was done.") % {"name": name})
     perform, trace = BUTTONS[button]
+    actor = str(request.user.get_username())
+    press = Press(name, actor, layout.using, _moment(request, "seen"), _moment(request, "queued"))
     try:
         with action.recorded(f"schedule {name}", trace):
-            text = perform(Press(name, str(request.user.get_username()), layout.using, _seen(request)))
+            text = perform(press)
     except NothingDone as refusal:
         return action.not_done(str(refusal), messages.INFO)
     return action.done(text)
@@ -118,13 +123,20 @@ def _run(press: Press) -> str:
     return " ".join(sentences)
 
 
-def _seen(request: HttpRequest) -> datetime | None:
-    """Returns the time of the user's last request that the page knew of, or None if the form has none."""
+def _cancel(press: Press) -> str:
+    if not records.cancel_request(press.name, press.actor, press.queued):
+        text = _("That run of the schedule %(name)s has already started, or was cancelled. Nothing was done.")
+        raise NothingDone(text % {"name": press.name})
+    return _("The requested run of the schedule %(name)s was cancelled.") % {"name": press.name}
+
+
+def _moment(request: HttpRequest, field: str) -> datetime | None:
+    """Returns the time in a hidden input, or None if the form has none."""
     try:
-        seen = datetime.fromisoformat(request.POST.get("seen", ""))
+        moment = datetime.fromisoformat(request.POST.get(field, ""))
     except ValueError:
         return None
-    return seen if seen.tzinfo else None
+    return moment if moment.tzinfo else None
 
 
 def _reset(press: Press) -> str:
@@ -145,6 +157,7 @@ BUTTONS: Final[dict[str, tuple[Callable[[Press], str], str]]] = {
     "pause": (_pause, "It was paused."),
     "resume": (_resume, "It was resumed."),
     "run": (_run, "It will run as soon as a scheduler is free."),
+    "cancel": (_cancel, "Its requested run was cancelled."),
     "reset": (_reset, "Reset to the declared times."),
     "forget": (_forget, "It was forgotten."),
 }

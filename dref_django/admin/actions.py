@@ -1,8 +1,8 @@
-"""Ends each POST to the admin's pages with a redirect and one message, which is true also after a backend's error."""
+"""Ends each POST to the admin's pages with one message, which is true also after a backend's error."""
 
 import hashlib
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, cast
 
@@ -12,11 +12,13 @@ from django.utils.translation import gettext as _
 
 from dref_django.core.addresses import full_path
 from dref_django.core.errors.partial_work import cause_of
-from dref_django.exceptions import OutcomeUnknown
+from dref_django.exceptions import OutcomeUnknown, Unavailable
 
 from . import audit, rights
 
 _MARK: Final = "dref-"
+_OUTAGE: Final = "-outage"
+"""Ends the mark of a message if its action has waited for the backend in vain."""
 
 
 class Action:
@@ -29,7 +31,10 @@ class Action:
         """The sentences that report the finished steps of an action that has several."""
         self.notes: list[str] = []
         """The sentences about side effects, which end the message."""
+        self.form_again: Callable[[], HttpResponse] | None = None
+        """Renders the posted form without calling the backend, so that a failure does not lose what was typed."""
         self._request = request
+        self._is_outage = False
         self._started = 0
         self._finished = 0
 
@@ -56,6 +61,9 @@ class Action:
     def failed(self, error: Exception) -> HttpResponse:
         """Reports an error that the view has raised, and says whether anything was changed before it."""
         audit.logger.error("dref: the admin's action at %s failed: %s", self._request.path, error)
+        self._is_outage = isinstance(error, Unavailable | OutcomeUnknown)
+        if rights.may_see_refs(self._request):  # errors name hosts and stored names
+            self.notes.insert(0, readable(error))
         if isinstance(error, OutcomeUnknown) and self._finished:
             text = _("Your other changes may or may not have been saved.")
         elif isinstance(error, OutcomeUnknown):
@@ -65,31 +73,42 @@ class Action:
         elif self._finished < self._started:
             text = _("Your other changes were not saved.")
         else:  # only a read after the change has failed
-            return self.done(" ".join(self.so_far) or self._named(_("Your change was saved.")))
-        text = " ".join([*self.so_far, text])
-        if rights.may_see_refs(self._request):  # errors name hosts and stored names
-            text = f"{text} {readable(error)}"
-        self._say(messages.ERROR, self._named(text))
+            return self.done(" ".join(self.so_far) or self.named(_("Your change was saved.")))
+        self._say(messages.ERROR, self.named(" ".join([*self.so_far, text])))
+        if self.form_again is not None:
+            return self.form_again()
         return HttpResponseRedirect(self.back)
 
-    def _named(self, text: str) -> str:
+    def named(self, text: str) -> str:
+        """Puts the name of what the action changes before a message."""
         if not self.name:
             return text
         return _("“%(name)s”: %(message)s") % {"name": self.name, "message": text}
 
     def _say(self, level: int, text: str) -> None:
-        messages.add_message(self._request, level, " ".join([text, *self.notes]), extra_tags=self._tag())
+        tag = self._tag()
+        if self._is_outage:
+            tag += _OUTAGE
+        messages.add_message(self._request, level, " ".join([text, *self.notes]), extra_tags=tag)
 
     def _unread(self) -> list[str]:
         """Returns the messages of success that the same form has left, and that no page has shown yet."""
-        tag = self._tag()
+        tags = (self._tag(), self._tag() + _OUTAGE)
         stored = _stored_messages(self._request)
-        return [each.message for each in stored if each.level == messages.SUCCESS and each.extra_tags == tag]
+        return [each.message for each in stored if each.level == messages.SUCCESS and each.extra_tags in tags]
 
     def _tag(self) -> str:
         """Returns a mark that is the same for two submissions of one form with the same input."""
         sent = f"{self._request.get_full_path()} {self._request.POST.urlencode()}"
         return _MARK + hashlib.sha256(sent.encode()).hexdigest()[:8]
+
+
+def follows_outage(request: HttpRequest) -> bool:
+    """Whether this request is the redirect after an action that has just waited for the backend in vain."""
+    if request.method != "GET":
+        return False
+    tags = [str(message.extra_tags) for message in _stored_messages(request)]
+    return any(tag.startswith(_MARK) and tag.endswith(_OUTAGE) for tag in tags)
 
 
 def remove_marks(request: HttpRequest) -> None:

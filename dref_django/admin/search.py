@@ -6,6 +6,7 @@ from typing import Any, Final
 from django.http import HttpRequest
 
 from dref_django.backends import Backend
+from dref_django.backends.damaged_entries import scan_past_damage
 from dref_django.core.addresses import full_path
 from dref_django.core.clock import clock
 from dref_django.core.commands import Scan
@@ -27,12 +28,13 @@ class Search:
         self.after = request.GET.get("after", "")
         self.stopped_early = False
         self._request = request
-        self._folded = self.text.casefold()
+        self._words = self.text.casefold().split()
         self._end = ""
 
     def matches(self, *texts: object) -> bool:
-        """Whether one of `texts`, such as a name and a label, contains the search text in any letter case."""
-        return any(self._folded in str(text).casefold() for text in texts)
+        """Whether `texts`, such as a name and a label, contain each word of the search, in any letter case."""
+        whole = " ".join(map(str, texts)).casefold()
+        return all(word in whole for word in self._words)
 
     def page[T](self, found: Iterable[T], name: Callable[[T], str], limit: int) -> list[T]:
         """Returns the requested page of a complete list of matches, sorted by `name`."""
@@ -69,7 +71,7 @@ class Search:
             return prefix + name + GROUP_SEPARATOR + _LAST
 
         def read(after: str) -> tuple[list[str], str]:
-            (reply,) = backend.execute([Scan(prefix, after, SCAN_SIZE)])
+            reply = scan_past_damage(backend, Scan(prefix, after, SCAN_SIZE))
             found = {row.name.removeprefix(prefix).partition(GROUP_SEPARATOR)[0] for row in reply.page}
             cursor = reply.cursor
             if cursor and found and cursor < end_of(max(found)):

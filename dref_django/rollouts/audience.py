@@ -1,4 +1,4 @@
-"""Checks the groups and users that a rollout names against the database and its models."""
+"""Checks the groups, users and attributes that a rollout names against those that the project has."""
 
 from typing import Any, Final
 
@@ -9,6 +9,7 @@ from django.core.exceptions import FieldDoesNotExist, ValidationError
 from dref_django.backends import tenancy
 from dref_django.core.errors.caught_errors import raise_if_fatal, savepoint
 
+from .attributes import attributes_of, is_configured
 from .rollout import Rollout, report_mismatch
 from .texts import items_of
 from .user_keys import have_schemas
@@ -87,3 +88,21 @@ def unknown_groups(rollout: Rollout | None) -> list[str]:
         return []
     found = group_names(len(names), name__in=names)
     return [] if found is None else sorted(names.difference(found))
+
+
+def unknown_attributes(rollout: Rollout | None, request: Any) -> list[str]:
+    """Returns the rollout's attributes that `DREF_VISITOR_ATTRIBUTES` omits for `request`. It is empty if that fails.
+
+    They may still be right, because code can pass attributes to `Flag.on` itself.
+    """
+    if rollout is None:
+        return []
+    names = {each.attribute for each in rollout.where + rollout.exclude_where} | {rollout.percent_by}
+    names -= {"", "signed_in"}
+    if not names or not is_configured():
+        return sorted(names)
+    try:
+        return sorted(names.difference(attributes_of(request)))
+    except Exception as error:  # the project's function must not keep staff from switching the flag
+        raise_if_fatal(error)
+        return []

@@ -205,10 +205,12 @@ def post_in_outage(client, backend, fault, post):
         patch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", True)
         depths = break_connection(patch, backend, fault)
         answer = client.post(post.url, post.data)
-        assert answer.status_code == 302
-        page = client.get(answer.url)
+        requests = len(depths)
+        page = client.get(answer.url) if answer.status_code == 302 else answer
+    assert page.status_code == 503
+    assert len(depths) == requests, "the page after the action has waited for the backend again"
     assert set(depths) == {len(connection.atomic_blocks)}
-    assert "Nothing was changed" not in page.context.get("trouble", "")
+    assert not page.context.get("trouble"), "the message already has the cause"
     message = only_message(page)
     assert message.level == messages.ERROR
     assert "\\x1f" not in str(message)

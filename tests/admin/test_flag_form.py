@@ -1,5 +1,7 @@
 """A flag's form loses no input: not to a colleague, a double click, or a group that it cannot offer."""
 
+from datetime import UTC, datetime
+
 import pytest
 from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import Group, User
@@ -7,10 +9,12 @@ from django.contrib.messages import get_messages
 from django.db import OperationalError, connection
 
 from dref_django import Flag
+from dref_django.rollouts.rollout import Rollout
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT
 from tests.admin.forms import Form
 from tests.admin.page_text import words
+from tests.management.conftest import dref
 
 FLAGS = f"{ROOT}flags/"
 PAGE = f"{FLAGS}chosen/change/"
@@ -128,3 +132,77 @@ def test_search_without_a_match_does_not_deny_the_flags(owner, flag):
 
 def test_link_to_a_deleted_flag_leads_to_the_list(owner):
     assert owner.get(f"{FLAGS}gone/change/").url == FLAGS
+
+
+@pytest.mark.parametrize("fields", [{"q": ""}, {"percent": "10"}], ids=["list", "form"])
+def test_off_works_from_an_outdated_page(owner, flag, fields):
+    flag.roll_out(percent=10)
+    seen = {"seen": Form(owner.get(PAGE)).data["seen"], "shown-percent": "10"}
+    flag.roll_out(percent=60)
+    flag.set(True)
+    owner.post(PAGE, seen | fields | {"state": "off"})
+    assert flag.state() == "off for everybody; suspended: 60 %"
+
+
+def test_refusal_on_the_list_names_the_flag(owner, flag):
+    flag.set(False)
+    (message,) = said(owner.post(PAGE, {"seen": "0-0", "q": "", "state": "on"}))
+    assert message.startswith("“New checkout”: Somebody else")
+
+
+class TestDates:
+    @pytest.fixture(autouse=True)
+    def _berlin(self, settings):
+        settings.TIME_ZONE = "Europe/Berlin"
+
+    @pytest.mark.parametrize(
+        ("rule", "year", "text", "why"),
+        [("until", 2020, "until", "already ended"), ("start", 2999, "from", "not started")],
+    )
+    def test_rollout_that_is_not_running_says_so_everywhere(self, superuser, flag, rule, year, text, why):
+        flag.roll_out(percent=20, **{rule: datetime(year, 1, 1, tzinfo=UTC)})
+        state = f"off for everybody; rollout: 20 %, {text} {year}-01-01 01:00 CET ({why})"
+        for url in (FLAGS, PAGE, f"{ROOT}?q=chosen"):
+            assert state in words(superuser.get(url))
+        assert f"For some ({why})" in words(superuser.get(FLAGS))
+        assert superuser.get(PAGE).context["changes"][0]["fields"][0][2].endswith(f"({why})")
+        for command in (["rollout", "chosen"], ["list", "chosen"], ["list", "chosen", "--json"]):
+            assert why in dref(*command).out
+
+    @pytest.mark.parametrize("use_tz", [True, False])
+    def test_are_typed_in_the_sites_time_zone(self, owner, flag, settings, use_tz):
+        settings.USE_TZ = use_tz
+        save(owner, {"percent": "5", "start": "2020-07-01 12:00"})
+        assert flag.rollout.get().start == datetime(2020, 7, 1, 10, tzinfo=UTC)
+        assert Form(owner.get(PAGE))["Start"] == "2020-07-01 12:00:00"
+
+    def test_that_were_not_edited_stay_exact(self, owner, flag):
+        dates = {"start": datetime(2020, 1, 1, 0, 0, 0, 5, UTC), "until": datetime.max.replace(tzinfo=UTC)}
+        flag.roll_out(percent=5, **dates)
+        save(owner, {"percent": "6"})
+        assert flag.rollout.get() == Rollout(percent=6, **dates)
+
+    def test_mistyped_one_is_kept_and_removes_nothing(self, owner, flag):
+        flag.roll_out(percent=5, until=datetime(2999, 1, 1, tzinfo=UTC))
+        page = save(owner, {"until": "soon"})
+        assert "End: Enter a valid date/time." in words(page)
+        assert (Form(page)["End"], flag.rollout.get().until.year) == ("soon", 2999)
+
+
+def attributes(request):
+    return {"country": None}
+
+
+def test_unknown_attribute_is_pointed_out(owner, flag, settings):
+    settings.DREF_VISITOR_ATTRIBUTES = f"{__name__}.attributes"
+    page = save(owner, {"percent": "5", "where": "contry = at\ncountry = de\nsigned_in = true"})
+    assert "check their spelling: contry<" in page.text
+    assert "provides no 'contry'." in dref("rollout", "chosen", "--where", "contry=at", "country=de").err
+
+
+def test_list_says_that_a_group_is_gone(owner, flag):
+    flag.roll_out(groups=[Group.objects.create(name="beta")])
+    assert "on for group beta" in words(owner.get(FLAGS))
+    assert "do not exist" not in words(owner.get(FLAGS))
+    Group.objects.all().delete()
+    assert "do not exist, so they match nobody: beta" in words(owner.get(FLAGS))

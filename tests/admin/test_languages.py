@@ -48,7 +48,7 @@ def stored():
 def test_owners_pages_have_no_english(client_of, language, page):
     with translation.override(language):
         text = words(client_of("owner").get(page if page == FORM else ROOT + page))
-    data = {"laden", "preis", "dauer", "gruss", "kasse", "vip", "country", "company"}
+    data = {"laden", "preis", "dauer", "gruss", "kasse", "vip", "country", "company", "america", "chicago"}
     assert "laden" in text.lower() or "preis" in text.lower() or "kasse" in text.lower()
     assert set(re.findall(r"[a-z]{3,}", text.lower())) <= data
 

@@ -38,7 +38,7 @@ def test_looks_up_an_address_and_resets_it(superuser, logins):
     assert f'name="key" value="{NETWORK}"' in found.text
     assert not logins.take(NETWORK)
     answer = superuser.post(ONE, {"key": NETWORK, "reset": "1"}, follow=True)
-    assert (answer.redirect_chain, "The key was reset" in answer.text) == ([(ONE, 302)], True)
+    assert (answer.redirect_chain, f"The key “{NETWORK}” was reset" in answer.text) == ([(ONE, 302)], True)
     assert "nothing was done" in superuser.post(ONE, {"key": NETWORK, "reset": "1"}, follow=True).text
     assert [str(entry.object_repr) for entry in LogEntry.objects.all()] == ["limit login"]
     assert logins.take(NETWORK)

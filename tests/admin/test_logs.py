@@ -1,5 +1,7 @@
 """The admin's pages of logs and their consumers."""
 
+from dataclasses import dataclass
+
 import pytest
 from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import Permission, User
@@ -184,3 +186,21 @@ def test_each_action_needs_its_permission(client_of, failing, rights, allowed):
     for action in ("skip", "accept_gap", "seek", "retry", "retry_all", "discard", "forget", "clear"):
         answer = client.post(LOG if action == "clear" else CONSUMER, {"action": action, "position": failing[1]})
         assert (action, answer.status_code != 403) == (action, action in allowed)
+
+
+@dataclass
+class Paid:
+    order: int
+
+
+@pytest.mark.usefixtures("empty_store")
+@pytest.mark.parametrize(("kind", "value"), [(None, {"order": 2**62}), (Paid, Paid(2**62))])
+def test_large_integer_is_shown_as_a_number(superuser, kind, value):
+    log = Log("orders", type=kind)
+    log.append(value)
+    assert superuser.get(LOG).context["events"][0]["text"] == f'{{"order": {2**62}}}'
+
+
+def test_position_that_was_rejected_stays_in_its_input(superuser, failing):
+    assert 'name="position" value="newst"' in press(superuser, "seek", position="newst", sure="1")
+    assert 'name="position" value=""' in press(superuser, "seek", position="newest", sure="1")

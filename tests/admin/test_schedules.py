@@ -1,5 +1,6 @@
 """The page of schedules: what it shows, and pausing, resuming and running them."""
 
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -210,3 +211,38 @@ class TestTimes:
         assert "Change times" not in text_of(viewer.get(PAGE))
         assert (viewer.get(FORM).status_code, viewer.post(FORM, fields).status_code) == (403, 403)
         assert viewer.post(PAGE, {"name": "billing", "action": "reset"}).status_code == 403
+
+
+def cancel_form(client):
+    client.post(PAGE, {"name": "billing", "action": "run"}, follow=True)
+    queued = re.search(r'name="queued" value="([^"]+)"', client.get(PAGE).text)[1]
+    return {"name": "billing", "action": "cancel", "queued": queued}
+
+
+def test_cancel_does_not_pause_a_schedule_that_was_resumed(superuser):
+    schedule(every=YEAR, name="billing")(print)
+    records.pause("billing", "ann")
+    form = cancel_form(superuser)
+    records.resume("billing", "ann")
+    page = superuser.post(PAGE, form, follow=True)
+    assert messages_of(page) == ["The requested run of the schedule billing was cancelled."]
+    state = records.statuses()[0].state
+    assert (state.paused_by, state.requests) == ("", ())
+
+
+def test_cancel_leaves_a_later_request_alone(superuser):
+    ran = threading.Event()
+    schedule(every=YEAR, name="billing")(ran.set)
+    form = cancel_form(superuser)
+    with scheduler():
+        assert ran.wait(PATIENCE)
+    records.run_now("billing", "ann")
+    assert "has already started" in messages_of(superuser.post(PAGE, form, follow=True))[0]
+    assert [each.actor for each in records.statuses()[0].state.requests] == ["ann"]
+
+
+def test_preview_says_that_a_colleague_has_changed_the_times(superuser):
+    schedule(every=YEAR, name="billing")(print)
+    records.change_times("billing", "ann", "@every 1h")
+    page = superuser.post(FORM, {"seen": "", "expression": "@every 5m", "preview": ""})
+    assert messages_of(page) == ["Somebody else has changed the times. Nothing was saved."]

@@ -1,6 +1,9 @@
 """Every list has the same search: any part of a name or label, in any letter case."""
 
+from html import unescape
+
 import pytest
+import redis
 
 from dref_django import Counter, DRef, Election, Flag, Limit, Log, Presence, Series, lock, schedule
 from dref_django.admin import search
@@ -8,6 +11,8 @@ from dref_django.admin.refs import ref_list
 from dref_django.refs import catalog
 from tests.admin.conftest import ROOT
 from tests.admin.page_text import said, words
+from tests.management.conftest import dref
+from tests.support.kinds import installed, make
 from tests.support.own_logs import empty_store, own_logs  # noqa: F401
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("empty_store")]
@@ -123,3 +128,34 @@ def test_deletion_leads_back_to_the_search(superuser):
     answer = superuser.post(page.context["removal"], {"version": page.context["version"]}, follow=True)
     assert (names(answer), answer.context["only_undeclared"]) == (["gone.b"], True)
     assert said(answer) == ["“gone.a” was deleted."]
+
+
+def test_words_are_found_in_any_order(superuser):
+    store("shop.article.7.views", "shop.article.7.likes")
+    assert names(superuser.get(ROOT, {"q": "views  Article"})) == ["shop.article.7.views"]
+
+
+def test_search_box_keeps_the_chosen_prefix(superuser):
+    assert '<input type="hidden" name="prefix" value="shop.">' in superuser.get(ROOT, {"prefix": "shop."}).text
+
+
+@pytest.mark.parametrize(
+    "page", ["?prefix=%00", "locks/?after=%00", f"locks/break/?kind=lock&name=a&token={'9' * 5000}"], ids=len
+)
+def test_odd_address_is_not_found(superuser, page):
+    assert superuser.get(ROOT + page).status_code == 404
+
+
+def test_damaged_key_is_listed_and_fails_only_a_backup(superuser, request, redis_server, tmp_path):
+    with installed(make("redis", request)) as backend, redis.Redis.from_url(redis_server.url) as client:
+        store(*(f"stock.{number}" for number in range(9)))
+        banner = DRef("stock.banner", "")
+        banner.set("large " * 5000)
+        client.set(backend.keys.entry("stock.5"), 0)
+        assert names(superuser.get(ROOT, {"q": "stock.banner"})) == [banner.name]
+        for query in ({"q": "stock"}, {"prefix": "stock."}, {"undeclared": 1}):
+            assert "overwritten the key of 'stock.5'" in unescape(superuser.get(ROOT, query).text)
+        listed = dref("list", "stock.", "--values").out
+        assert (listed.count("\nstock."), "<damaged: " in listed, "large large" in listed) == (10, True, True)
+        backup = dref("backup", str(tmp_path / "backup"))
+        assert (backup.code != 0, "'stock.5'" in backup.err) == (True, True)

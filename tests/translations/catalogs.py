@@ -17,7 +17,7 @@ LOCALES = sorted(path.name for path in (PACKAGE / "locale").iterdir() if path.is
 OPERATORS_MODULES = ("admin/inspector/*.py", "admin/refs/ref_list.py", "admin/tabs.py")
 OWNERS_TEMPLATES = ("editor", "editor_actions", "flag", "flags", "history", "page", "ref", "remove", "search")
 OWNERS_TEMPLATES += ("editor_errors", "last_change", "live_list", "no_rows", "settings", "settings_list")
-OWNERS_TEMPLATES += ("flag_groups", "sheet_errors")
+OWNERS_TEMPLATES += ("flag_groups", "sheet_errors", "flag_warnings", "trouble")
 FROM_DJANGO = {"Delete", "Home", "No", "Save", "Search", "Yes", "and", "or"}
 """Django translates these. A copy in our catalogs would replace its words on the whole site."""
 KEYWORDS = DEFAULT_KEYWORDS | {"gettext_lazy": None, "gettext_noop": None, "pgettext_lazy": ((1, "c"), 2)}

@@ -1,10 +1,12 @@
 """The form of a flag: its state, and the rules of its rollout as text."""
 
+from datetime import datetime
 from typing import Any, Final, cast
 
 from django import forms
 from django.core.validators import MaxValueValidator, MinValueValidator
 from django.http import QueryDict
+from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
@@ -12,6 +14,7 @@ from dref_django.admin.users import keys_of, with_names
 from dref_django.core.parsing import bare, list_text
 from dref_django.exceptions import InvalidValue
 from dref_django.inputs.reader import read_text, refusals_of
+from dref_django.inputs.scalars import Scalar, scalar_for
 from dref_django.rollouts.audience import GROUP_RULES
 from dref_django.rollouts.rollout import Condition, Rollout, Rules
 from dref_django.rollouts.texts import read_conditions
@@ -20,6 +23,7 @@ from .flag_groups import GroupChoice
 
 USER_RULES: Final = ("users", "exclude_users")
 CONDITIONS: Final = ("where", "exclude_where")
+DATES: Final = ("start", "until")
 
 
 def _text(label: Any, help_text: Any, *, lines: bool = True) -> forms.CharField:
@@ -40,6 +44,8 @@ class RulesForm(forms.Form):
     )
     users = _text(pgettext_lazy("dref", "Users"), _("They get it too. Separate usernames or IDs with commas."))
     staff = forms.BooleanField(label=_("Staff get it too"), required=False)
+    start = _text(pgettext_lazy("dref", "Start"), _("Leave it empty to start at once."), lines=False)
+    until = _text(pgettext_lazy("dref", "End"), _("Leave it empty if the rollout has no end."), lines=False)
     where = _text(
         _("Among visitors with"),
         _("The percentage applies only to these visitors. One condition per line, such as: country = at, de"),
@@ -61,13 +67,18 @@ class Entries:
 
     The form also posts the text that each input has shown. So an input that was left alone never replaces a rule that
     somebody else has changed since. A text that was not sent is not an edit: a project's template may leave it out.
+
+    If the rollout `is_unknown`, as in an outage, the form shows again what the posted one has shown.
     """
 
-    def __init__(self, rollout: Rollout | None, posted: QueryDict | None = None) -> None:
+    def __init__(self, rollout: Rollout | None, posted: QueryDict | None = None, *, is_unknown: bool = False) -> None:
         self._before = rollout or Rollout()
         self._posted = posted or QueryDict()
         self.shown = _texts(self._before)
         self.groups = {rule: GroupChoice(rule, getattr(self._before, rule), self._posted) for rule in GROUP_RULES}
+        if is_unknown:
+            self.shown = {field: self._sent(f"shown-{field}", text) for field, text in self.shown.items()}
+            self.groups = {rule: GroupChoice.as_posted(rule, self._posted) for rule in GROUP_RULES}
         self._edited: dict[str, str] = {}
         for field, stored in self.shown.items() if posted else ():
             text = self._sent(field, "" if field == "staff" else stored)
@@ -87,6 +98,15 @@ class Entries:
         rare = ("percent_by", "exclude_users", *CONDITIONS)
         return self.groups["exclude_groups"].is_used or any(texts[field] or self.shown[field] for field in rare)
 
+    @property
+    def has_dates(self) -> bool:
+        return any(self.shown[field] or field in self._edited for field in DATES)
+
+    @property
+    def hint_for_dates(self) -> str:
+        zone = _("Times are in the time zone %(zone)s.") % {"zone": timezone.get_current_timezone_name()}
+        return f"{zone} {_date_input().hint}"
+
     def form(self) -> RulesForm:
         return RulesForm(initial=self.shown | self._edited, auto_id="dref-%s")
 
@@ -102,6 +122,7 @@ class Entries:
             rules["percent"] = _percent(edited.get("percent", self.shown["percent"]))
         if "percent_by" in edited:
             rules["percent_by"] = bare(edited["percent_by"])
+        rules |= {rule: _date(rule, edited[rule]) for rule in DATES if rule in edited}
         rules |= {rule: keys_of(edited[rule], getattr(before, rule)) for rule in USER_RULES if rule in edited}
         rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
         if rules and not before.has_audience and rules.keys().isdisjoint(("percent", "users", "groups", "staff")):
@@ -116,6 +137,7 @@ def _texts(rollout: Rollout) -> dict[str, str]:
         "percent": repr(rollout.share).removesuffix(".0"),
         "percent_by": rollout.percent_by,
         "staff": "on" if rollout.staff else "",
+        **{rule: _date_input().text(getattr(rollout, rule)) for rule in DATES},
         **{rule: list_text(sorted(getattr(rollout, rule))) for rule in USER_RULES},
     }
     texts = {field: _one_line(text) for field, text in lines.items()}
@@ -137,6 +159,18 @@ def _percent(text: str) -> float:
         MinValueValidator(0)(percent)
         MaxValueValidator(100)(percent)
     return percent
+
+
+def _date_input() -> Scalar:
+    return cast("Scalar", scalar_for(datetime | None))
+
+
+def _date(rule: str, text: str) -> datetime | None:
+    with refusals_of(str(RulesForm.base_fields[rule].label)):
+        moment: datetime | None = _date_input().read(text)
+    if moment is not None and timezone.is_naive(moment):  # without USE_TZ
+        return timezone.make_aware(moment)
+    return moment
 
 
 def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:

@@ -1,11 +1,11 @@
 """The input that chooses the groups of a rollout from the project's groups.
 
-It posts the groups to add and to remove, never the whole list. So saving keeps a stored name that the page cannot
-offer, and the form stays small with any number of groups.
+Saving applies the groups to add and to remove, never a whole list. So it keeps a stored name that the page cannot
+offer, and the form has few fields with any number of groups.
 """
 
 from collections.abc import Container, Iterable
-from typing import Any, Final
+from typing import Any, Final, Self
 from urllib.parse import quote, unquote
 
 from django.http import QueryDict
@@ -29,6 +29,11 @@ class GroupChoice:
         self._added = _names(posted.getlist(f"add-{rule}")) - stored
         self._typed = posted.get(f"typed-{rule}", "")
 
+    @classmethod
+    def as_posted(cls, rule: str, posted: QueryDict) -> Self:
+        """Returns the input as the `posted` form had it, for when the stored names cannot be read."""
+        return cls(rule, _names(posted.get(f"shown-{rule}", "").split()), posted)
+
     @property
     def is_edited(self) -> bool:
         return bool(self._removed or self._added or self._typed.strip())
@@ -48,6 +53,7 @@ class GroupChoice:
         offered = self._added.union(others[:MOST_OFFERED])
         return {
             "rule": self.rule,
+            "shown": " ".join(map(_encoded, sorted(self._stored))),
             "stored": _boxes(self._stored, self._removed),
             "offered": _boxes(offered, self._added),
             "has_search": len(others) > FEW,
@@ -64,9 +70,13 @@ def search_groups(text: str) -> dict[str, Any]:
 
 
 def _boxes(names: Iterable[str], ticked: Container[str]) -> list[dict[str, Any]]:
-    # The value is encoded, because a browser would change a name's line breaks.
     ordered = sorted(names, key=lambda name: (name.casefold(), name))
-    return [{"name": name, "value": quote(name, errors="surrogatepass"), "ticked": name in ticked} for name in ordered]
+    return [{"name": name, "value": _encoded(name), "ticked": name in ticked} for name in ordered]
+
+
+def _encoded(name: str) -> str:
+    """Encodes a name as an input's value, because a browser would change its line breaks."""
+    return quote(name, errors="surrogatepass")
 
 
 def _names(values: Iterable[str]) -> frozenset[str]:

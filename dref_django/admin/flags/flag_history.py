@@ -12,7 +12,7 @@ from dref_django.refs.base import UNSET
 from dref_django.refs.history import Missing, Record
 from dref_django.rollouts.rollout import Rollout
 
-from .flag_switch import ON, SOME, STATES, Switch
+from .flag_switch import ON, SOME, Switch, label_of_state
 
 CHANGES: Final = 50
 
@@ -45,7 +45,9 @@ def _change_of_state(switch: Switch, record: Record, rollout: object) -> dict[st
     A flag without a value follows its rollout, so reverting to "no value" may now give another state than it did then.
     """
     old, new = (switch.state_for(value, rollout) for value in (record.old, record.new))
-    change = _change(record, str(STATES[old]), str(STATES[new]), False)
+    change = _change(
+        record, label_of_state(old, rollout, record.when), label_of_state(new, rollout, record.when), False
+    )
     if switch.problem or switch.state_for(record.old, switch.rollout) != old:
         if old == SOME:
             change["obstacle"] = SUPERSEDED
@@ -69,5 +71,5 @@ def _change(record: Record, old: str, new: str, is_of_rules: bool) -> dict[str, 
 
 def _rules_in_words(rules: object) -> str:
     if isinstance(rules, Rollout):
-        return with_names(rules).describe(_, is_brief=True)
+        return with_names(rules).describe(_)
     return pgettext("dref", "none") if rules is None else str(rules)

@@ -1,6 +1,7 @@
 """A flag's state as the admin shows it: off, on for some visitors, or on."""
 
 import math
+from datetime import datetime
 from typing import Any, Final
 
 from django.http import HttpRequest
@@ -16,6 +17,7 @@ from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.history import LastChange
 from dref_django.refs.internal import default_of, help_text_of, label_of
+from dref_django.rollouts.audience import unknown_groups
 from dref_django.rollouts.flag import Flag, state_in_words
 from dref_django.rollouts.rollout import Rollout
 
@@ -37,7 +39,6 @@ class Switch:
         self.help_text = help_text_of(flag)
         self.url = layout.url("change", object_id=flag.name)
         self.rules_url = layout.url("change", object_id=flag.name, rules=1)
-        self.states = {state: text for state, text in STATES.items() if state != SOME or flag.can_roll_out}
         # Read the versions first: a change after this line then makes the form outdated, and is never overwritten.
         stored = catalog.find_all([flag.name], using=flag.using)[0]
         self.version = stored.version  # 0 also after a deletion
@@ -55,6 +56,17 @@ class Switch:
         except InvalidValue as error:  # it can still be switched off or on
             self.problem = str(error) if layout.is_inspector else _("The saved state is not valid. Choose a new one.")
 
+    @property
+    def states(self) -> dict[str, str]:
+        """The label of each state that the flag can have."""
+        return {
+            state: label_of_state(state, self.rollout) for state in STATES if state != SOME or self.flag.can_roll_out
+        }
+
+    @property
+    def unknown_groups(self) -> list[str]:
+        return unknown_groups(self.rollout)
+
     def state_for(self, value: Any, rollout: object) -> str:
         if value is UNSET and rollout is not None:
             return SOME
@@ -71,6 +83,13 @@ class Switch:
     @property
     def sentence(self) -> str:
         return _("The flag %(name)s is %(state)s.") % {"name": self.title, "state": self.words}
+
+
+def label_of_state(state: str, rollout: object, moment: datetime | None = None) -> str:
+    """Returns the label of a state. "For some" also says if `rollout` is not running at `moment`, by default now."""
+    if state == SOME and isinstance(rollout, Rollout):
+        return rollout.noting_dates(str(STATES[SOME]), _, moment)
+    return str(STATES[state])
 
 
 def title_of(request: HttpRequest, flag: Flag, labels: dict[str, str]) -> str:

@@ -1,6 +1,7 @@
 """The admin's pages of flags. Each flag has one control: off, on for some visitors, or on."""
 
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -25,15 +26,16 @@ from dref_django.models import RefFlag
 from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import declared_ref, known_ref
+from dref_django.refs.internal import help_text_of
 from dref_django.refs.transactions import transaction
-from dref_django.rollouts.audience import unknown_groups
+from dref_django.rollouts.audience import unknown_attributes
 from dref_django.rollouts.flag import Flag, flag_for, flags_of
 from dref_django.rollouts.rollout import Rollout, Rules, changed
 
 from .flag_form import Entries
 from .flag_groups import search_groups
 from .flag_history import change_at, changes_of
-from .flag_switch import OFF, ON, SOME, Switch, title_of
+from .flag_switch import OFF, ON, SOME, STATES, Switch, title_of
 
 
 def _switchable(using: str) -> list[Flag]:
@@ -72,19 +74,30 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
 def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     rights.demand(rights.may_see(request, RefFlag))
     name = unquote(object_id)
-    with suppress(InvalidName):  # before the scan, which may fail
-        _action(layout, request, flag_for(name, layout.using))
+    prepare_action(layout, request, name)
     flag = next((each for each in _switchable(layout.using) if each.name == name), None)
     if flag is None:
         return layout.missing(name)
     return page(layout, request, flag)
 
 
+def prepare_action(layout: Layout, request: HttpRequest, name: str) -> None:
+    """Prepares the answer to a POST that changes a flag. Call it before the first call of the backend."""
+    with suppress(InvalidName):
+        _action(layout, request, flag_for(name, layout.using))
+
+
 def _action(layout: Layout, request: HttpRequest, flag: Flag) -> Action:
     back = layout.url("change", object_id=flag.name)
     if _is_from_list(request):
         back = layout.url("changelist", q=request.POST["q"])
-    return layout.action(title_of(request, flag, setting_labels(layout.using)), back)
+    action = layout.action(title_of(request, flag, setting_labels(layout.using)), back)
+    action.form_again = partial(_show_as_posted, layout, request, flag) if _has_rules(request) else None
+    return action
+
+
+def _has_rules(request: HttpRequest) -> bool:
+    return "percent" in request.POST
 
 
 def _is_from_list(request: HttpRequest) -> bool:
@@ -107,7 +120,7 @@ def page(layout: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRe
     if "preview" in request.POST:
         return _preview(request, switch)
     try:
-        if request.POST.get("seen") != switch.seen:
+        if request.POST.get("seen") != switch.seen and not _turns_off(request, switch):
             raise NothingDone
         if "revert" in request.POST:
             change = change_at(switch, request.POST["revert"])
@@ -127,16 +140,21 @@ def page(layout: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRe
     return action.done(_with_loss(request, switch, Switch(layout, request, flag, labels).sentence))
 
 
+def _turns_off(request: HttpRequest, switch: Switch) -> bool:
+    """Whether the POST turns the flag off. That keeps the rules, so it may come from an outdated page."""
+    return request.POST.get("state") == OFF and "revert" not in request.POST and switch.state != OFF
+
+
 def _report_conflict(
     layout: Layout, request: HttpRequest, switch: Switch, ref: catalog.StoredRef | None
 ) -> HttpResponse:
     """Answers a POST from a page that did not show the current state, as after a double click. Keeps a form's input."""
-    action = _action(layout, request, switch.flag)
+    action = layout.current_action
     if _is_as_posted(request, switch):
         return action.not_done(_with_loss(request, switch, switch.sentence), messages.INFO)
     text = _("Somebody else has changed this in the meantime, so your change was not saved.")
     if _is_from_list(request) or "revert" in request.POST:
-        return action.not_done(text, messages.ERROR)
+        return action.not_done(action.named(text), messages.ERROR)
     text += " " + _("Your entries are still in the form. Save again to apply them.")
     return _show(layout, request, switch, ref, text, HTTPStatus.CONFLICT)
 
@@ -168,7 +186,7 @@ def _posted_rules(request: HttpRequest, switch: Switch) -> Rules:
 
 def _with_loss(request: HttpRequest, switch: Switch, text: str) -> str:
     """Puts a sentence before a message if the user has edited the rules, and then chosen Off or On."""
-    hides_rules = "percent" in request.POST and request.POST.get("state") in (OFF, ON)
+    hides_rules = _has_rules(request) and request.POST.get("state") in (OFF, ON)
     if hides_rules and Entries(switch.rollout, request.POST).is_edited:
         text = _("Your changes to the rules were not saved. To save rules, choose “For some”.") + " " + text
     return text
@@ -191,7 +209,10 @@ def _save(layout: Layout, request: HttpRequest, switch: Switch) -> None:
 
 
 def _write(layout: Layout, switch: Switch, value: Any) -> None:
-    """Sets a flag for everybody, or deletes its value for UNSET. Raises `NothingDone` after a concurrent change."""
+    """Sets a flag for everybody, or deletes its value for UNSET. Raises `NothingDone` after a concurrent change.
+
+    Off is the emergency switch, so it also replaces such a change.
+    """
     name, using = switch.flag.name, layout.using
     message = f"Changed from version {switch.version}" if switch.version else "Set for the first time"
     if switch.state == SOME:
@@ -201,7 +222,8 @@ def _write(layout: Layout, switch: Switch, value: Any) -> None:
             is_done = not switch.version or catalog.remove(name, expect=switch.version, using=using)
         else:
             data = catalog.validated(name, value, using=using)
-            is_done = catalog.put(name, data, expect=switch.version, using=using) is None
+            expect = None if value is False else switch.version
+            is_done = catalog.put(name, data, expect=expect, using=using) is None
         if not is_done:
             raise NothingDone
 
@@ -229,7 +251,21 @@ def _preview(request: HttpRequest, switch: Switch) -> HttpResponse:
 def _sentence(rollout: Rollout | None) -> str:
     if rollout is None or not rollout.has_audience:
         return _("With these rules, nobody gets it.")
-    return _("With these rules, it is on for %(rules)s.") % {"rules": with_names(rollout).describe(_, is_brief=True)}
+    text = _("With these rules, it is on for %(rules)s.")
+    if not rollout.is_running():
+        text = _("With these rules, nobody gets it now: %(rules)s.")
+    return text % {"rules": with_names(rollout).describe(_)}
+
+
+def _show_as_posted(layout: Layout, request: HttpRequest, flag: Flag) -> HttpResponse:
+    """Renders only the flag's form, with the user's entries. It does not call the backend."""
+    context = {
+        "title": layout.current_action.name,
+        "switch": {"help_text": help_text_of(flag), "seen": request.POST.get("seen", ""), "states": STATES},
+        "chosen": request.POST.get("state"),
+        "entries": Entries(None, request.POST, is_unknown=True),
+    }
+    return layout.render("flag.html", context, HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 def _show(
@@ -252,7 +288,7 @@ def _show(
         "refused": refused,
         "sentence": "" if entries.is_edited else _sentence(rollout),
         "doubts": [] if rollout is None else rollout.doubts(_),
-        "unknown_groups": unknown_groups(rollout),
+        "unknown_attributes": unknown_attributes(rollout, request),
         "unknown_users": unknown_users(rollout),
         "changes": changes,
         "last_change": last_changes([switch.flag.name], layout.using).get(switch.flag.name),

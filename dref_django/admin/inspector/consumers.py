@@ -18,6 +18,8 @@ from dref_django.logs.log import Log
 
 from .logs import EVENTS, asking, log_in, shown
 
+LONGEST_POSITION: Final = 60
+
 
 class ConsumerAction(NamedTuple):
     act: Callable[[Log[Any], str, str, str], bool]
@@ -80,6 +82,7 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
         "title": state.label,
         "state": state,
         "log_url": layout.url("log", name=log.name),
+        "typed": request.GET.get("position", ""),
         "held_up": _held_up(state),
         "aside": _aside(request, state),
     }
@@ -116,7 +119,9 @@ def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may(request, button.permission))
     log_name = request.GET.get("name", "")
     name = request.GET.get("consumer", "")
-    action = layout.action(name, layout.url("consumer", name=log_name, consumer=name))
+    position = request.POST.get("position", "").strip()
+    typed = position[:LONGEST_POSITION] if button is ACTIONS["seek"] else ""  # it stays in the input unless it is used
+    action = layout.action(name, layout.url("consumer", name=log_name, consumer=name, position=typed))
     try:
         state = _state_in(request, log_in(layout, request))
     except Http404:  # a log without events is gone with its last consumer
@@ -124,8 +129,7 @@ def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
     if state is None:
         action.back = layout.url("logs")
         return action.not_done(_("The consumer %(name)s does not exist. Nothing was done.") % {"name": name})
-    position = request.POST.get("position", "").strip()
-    words = {"name": state.label, "position": "".join(filter(str.isprintable, position[:60]))}
+    words = {"name": state.label, "position": "".join(filter(str.isprintable, position[:LONGEST_POSITION]))}
     if button.question and "sure" not in request.POST:
         return asking(layout, request, _(button.question) % words, _(button.consequence), action.back)
     try:
@@ -136,6 +140,7 @@ def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
         return action.not_done(_("This has already been done, or the consumer has moved on. Nothing was done."))
     except (LookupError, ValueError) as error:
         return action.not_done(_("Nothing was done: %(reason)s") % {"reason": error}, messages.ERROR)
+    action.back = layout.url("consumer", name=log_name, consumer=name)
     if button is ACTIONS["forget"]:
         action.back = layout.url("logs")
     return action.done(_(button.done) % words)

@@ -1,8 +1,11 @@
 """The admin's page of limits: their rates, and the counts of one key."""
 
+from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 
 from dref_django.admin import rights
@@ -15,6 +18,8 @@ from dref_django.limits import catalog
 from dref_django.limits.limit import Limit
 
 PAGE: Final = 100
+SHOWN: Final = 100
+"""The most characters of a key that a message repeats."""
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
@@ -43,10 +48,11 @@ def _one(layout: Layout, request: HttpRequest, alike: list[Limit]) -> HttpRespon
     limit = alike[0]
     action = layout.action(limit.name, layout.url("limits", name=limit.name))
     typed = request.POST.get("key", "")
+    context: dict[str, Any] = {"title": limit.name, "rates": [", ".join(each.rates) for each in alike], "key": typed}
+    action.form_again = partial(layout.render, "limit.html", context, HTTPStatus.SERVICE_UNAVAILABLE)
     if "reset" in request.POST:
         rights.demand(rights.may(request, rights.CHANGE))
         return _reset(action, limit, typed)
-    context: dict[str, Any] = {"title": limit.name, "rates": [", ".join(each.rates) for each in alike], "key": typed}
     if request.method == "POST":
         context["found"] = _look_up(alike, typed)
     return layout.render("limit.html", context)
@@ -68,10 +74,11 @@ def _usage(alike: list[Limit], key: str, title: str) -> dict[str, Any]:
 
 
 def _reset(action: Action, limit: Limit, key: str) -> HttpResponse:
+    what = _("The key “%(key)s”") % {"key": Truncator(key).chars(SHOWN)} if key else _("The count without a key")
     try:
         with action.recorded(f"limit {limit.name}", "Reset one key"):
             if not limit.reset(key):
                 raise NothingDone
     except NothingDone:
-        return action.not_done(_("The key has no recorded usage; nothing was done."))
-    return action.done(_("The key was reset."))
+        return action.not_done(_("%(what)s has no recorded usage; nothing was done.") % {"what": what})
+    return action.done(_("%(what)s was reset.") % {"what": what})

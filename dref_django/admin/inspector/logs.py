@@ -19,6 +19,7 @@ from dref_django.logs.events import Event
 from dref_django.logs.internal import read_numbered
 from dref_django.logs.log import Log, declared_logs, known_log
 from dref_django.logs.pages import REGISTER
+from dref_django.refs.catalog import json_text
 
 LOGS: Final = 25
 EVENTS: Final = 50
@@ -113,12 +114,18 @@ def asking(layout: Layout, request: HttpRequest, question: str, consequence: str
     return layout.render("log_question.html", {**context, "fields": fields, "back": back})
 
 
+def _plain(value: Any) -> Any:
+    """Converts a value to JSON data. `view_of` is only the fallback, because it turns large integers into strings."""
+    text = json_text(None, value) or json_text(type(value), value)
+    return view_of(value) if text is None else json.loads(text)
+
+
 def shown(event: Event[Any]) -> dict[str, Any]:
     row = {"event": event, "position": str(event.position), "number": str(event.position.number)}
     if event.size > LARGEST:
         return row | {"is_cut": True}
     try:
-        text = json.dumps(view_of(event.value), ensure_ascii=False).encode(errors="backslashreplace").decode()
+        text = json.dumps(_plain(event.value), ensure_ascii=False).encode(errors="backslashreplace").decode()
     except InvalidValue as error:
         return row | {"problem": str(error)[:SHOWN]}
     return row | {"text": text[:SHOWN], "is_cut": len(text) > SHOWN}

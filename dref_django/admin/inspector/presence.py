@@ -10,6 +10,7 @@ from dref_django import backends
 from dref_django.admin import rights
 from dref_django.admin.layout import Layout
 from dref_django.admin.search import SCAN_SIZE, Search
+from dref_django.backends.damaged_entries import scan_past_damage
 from dref_django.core.commands import Scan
 from dref_django.core.cursors import skip_to
 from dref_django.core.names import GROUP_SEPARATOR, grouped
@@ -37,7 +38,7 @@ def presence(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 def _rooms(after: str, using: str) -> tuple[list[str], str]:
     """Returns the next sorted room names past the cursor `after`, and the next cursor, or "" at the end."""
-    (reply,) = backends.get_backend(using).execute([Scan(GROUP + GROUP_SEPARATOR, after, SCAN_SIZE)])
+    reply = scan_past_damage(backends.get_backend(using), Scan(GROUP + GROUP_SEPARATOR, after, SCAN_SIZE))
     rooms = list(dict.fromkeys(row.name.split(GROUP_SEPARATOR)[1] for row in reply.page))
     if rooms and reply.cursor:  # a room has one entry per process, so skip the rest of them
         return rooms, skip_to(reply.cursor, max(reply.cursor, _cursor_after(rooms[-1])))

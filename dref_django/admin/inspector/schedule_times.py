@@ -1,6 +1,8 @@
 """The admin's form for the times of a schedule. New times are saved only after their next runs were shown."""
 
-from datetime import datetime
+from datetime import UTC, datetime
+from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 from django import forms
@@ -59,32 +61,44 @@ def form(layout: Layout, request: HttpRequest) -> HttpResponse:
         declared = schedule.timetable
     except (ImportError, ValueError) as error:  # `manage.py check` reports it as well
         return layout.error_page(error)
+    action.form_again = partial(_show_as_posted, layout, request, schedule)
     last = last_change(schedule, changed_times(layout.using).get())
     times = last if last and last.expression else None
     seen = last.at.isoformat() if last else ""
     posted = request.POST if request.method == "POST" else None
     entered = TimesForm(posted, initial=_initial(schedule, times))
+    outdated = _("Somebody else has changed the times. Nothing was saved.")
     if entered.is_valid() and "save" in request.POST:
         if not entered.has_changed():  # a double click, or the declared times, which would override a later declaration
             return _unchanged(action)
         if request.POST.get("seen") != seen:
-            messages.warning(request, _("Somebody else has changed the times. Nothing was saved."))
+            messages.warning(request, outdated)
         elif request.POST.get("previewed") == entered.timetable.key:
             return _save(action, request, schedule, entered)
         else:
             messages.warning(request, _("Nothing was saved yet. Check the next runs below, then save."))
+    elif request.POST.get("seen", seen) != seen:  # the page with the preview has the new `seen`
+        messages.warning(request, outdated)
     now = BackendClock(backends.get_backend(layout.using)).now()
-    context = {
+    context = {"times": times, "seen": seen, "declared": _preview(declared, now)}
+    return layout.render("schedule_times.html", _context(layout, schedule, entered, now) | context)
+
+
+def _show_as_posted(layout: Layout, request: HttpRequest, schedule: Schedule) -> HttpResponse:
+    """Renders only the form, with the user's entries. It does not call the backend."""
+    context = _context(layout, schedule, TimesForm(request.POST), datetime.now(UTC))
+    context["seen"] = request.POST.get("seen", "")
+    return layout.render("schedule_times.html", context, HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+def _context(layout: Layout, schedule: Schedule, entered: TimesForm, now: datetime) -> dict[str, Any]:
+    return {
         "title": _("Times of a schedule"),
         "name": schedule.name,
         "form": entered,
-        "times": times,
-        "seen": seen,
-        "declared": _preview(declared, now),
         "preview": _preview(entered.timetable, now) if entered.is_valid() else None,
-        "back": action.back,
+        "back": layout.current_action.back,
     }
-    return layout.render("schedule_times.html", context)
 
 
 def _initial(schedule: Schedule, times: Times | None) -> dict[str, str]:

@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from dref_django.admin import rights
 from dref_django.admin.layout import Layout
 from dref_django.admin.search import SCAN_SIZE, Search
+from dref_django.admin.users import with_names
 from dref_django.exceptions import DRefError, NotFound
 from dref_django.inputs.languages import language_of_formats
 from dref_django.live.rendering import render
@@ -102,9 +103,9 @@ def _rows(layout: Layout, request: HttpRequest, found: list[catalog.StoredRef]) 
 def _row(layout: Layout, ref: catalog.StoredRef) -> dict[str, Any]:
     is_large = ref.size > SHOWN
     shown, attributes = ("", {}) if is_large else _shown(layout, ref)
-    is_live = not is_large and not ref.group
+    is_live = not is_large and not ref.group and not ref.is_damaged
     changed = ref.changed
-    if not ref.version and (state := running_rollout(ref.name, layout.using, _)):
+    if ref.is_unset and (state := running_rollout(ref.name, layout.using, _, with_names)):
         shown, is_live = state, False
         changed = catalog.find_all([ROLLOUTS + ref.name], using=layout.using)[0].changed
     if is_live:

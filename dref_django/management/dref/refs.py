@@ -119,8 +119,11 @@ def _undeclared_refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.S
 
 
 def _row(ref: catalog.StoredRef, values: bool) -> list[Any]:
-    state = "" if ref.version else running_rollout(ref.name, ref.using)
-    row = [ref.label, ref.changed or ("rolled out" if state else "never set"), ref.size, duration(ref.left)]
+    state = running_rollout(ref.name, ref.using) if ref.is_unset else ""
+    changed = ref.changed or ("damaged" if ref.is_damaged else "never set")
+    if state and (rollout := flag_for(ref.name, ref.using).rollout.get()):
+        changed = "rolled out" if rollout.is_running() else f"rollout {rollout.why_not_running()}"
+    row = [ref.label, changed, ref.size, duration(ref.left)]
     if values:
         row.append(state or shown_value(ref))
     return row

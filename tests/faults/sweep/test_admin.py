@@ -49,7 +49,7 @@ def post(sweep, superuser):  # noqa: F811
 
 def error_of(response):
     """Returns what a response tells the user, as an exception, or None for a success."""
-    assert response.status_code == HTTPStatus.FOUND
+    assert response.status_code in (HTTPStatus.FOUND, HTTPStatus.SERVICE_UNAVAILABLE)
     failures = [str(each) for each in messages.get_messages(response.wsgi_request) if each.level == messages.ERROR]
     if not failures:
         return None

@@ -47,6 +47,8 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     """
     name = _permitted_name(layout, request, object_id)
     action = layout.action(_title(layout, name), layout.url("change", object_id=name))
+    if "seen" in request.POST:  # a flag's form
+        flags.prepare_action(layout, request, name)
     ref = _find(layout, name)
     flag = flags.flag_of(name, ref, layout.using)
     is_posted_as_value = "version" in request.POST and "seen" not in request.POST

@@ -8,8 +8,15 @@ import pytest
 
 from dref_django import Counter, Series
 from dref_django.backends.retry import NotSent
+from dref_django.core import neighbours
+from dref_django.core.process import lifecycle
 from dref_django.series.pending import PendingSeries
 from tests.support.kinds import installed, make
+
+
+@pytest.fixture(autouse=True)
+def _own_process(monkeypatch):
+    monkeypatch.setattr(lifecycle, "runs_exit_hooks", True)
 
 
 @pytest.mark.parametrize(
@@ -35,6 +42,7 @@ def test_sub_interpreter_is_logged_once(module, warnings, settings, monkeypatch,
 @pytest.mark.parametrize(("group", "stored"), [("shop.example|", 1), ("", 0)])
 def test_only_the_main_interpreter_buffers_increments(group, stored, monkeypatch):
     monkeypatch.setitem(sys.modules, "mod_wsgi", SimpleNamespace(application_group=group))
+    neighbours.ask("prepare_exit")  # as when a backend is made from the settings
     views = Counter("views", flush_interval=3600)
     views.increment()
     assert views.get() == stored
@@ -45,6 +53,7 @@ def test_sub_interpreter_buffers_only_while_the_backend_is_down(request, monkeyp
         raise NotSent("down")
 
     monkeypatch.setitem(sys.modules, "mod_wsgi", SimpleNamespace(application_group="shop.example|"))
+    neighbours.ask("prepare_exit")
     with installed(make("memory", request, timeout=0.05)) as backend:
         views = Counter("views", flush_interval=3600)
         with monkeypatch.context() as patch:

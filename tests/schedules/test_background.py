@@ -9,9 +9,9 @@ import pytest
 from django.apps import apps
 
 from dref_django import schedule, start_schedules
+from dref_django.core.process.role import is_brief
 from dref_django.schedules import records
 from dref_django.schedules.background import stop_schedules
-from dref_django.schedules.command_detection import is_brief
 from tests.schedules.queues import has_adopted, until
 from tests.support.children import ROOT
 from tests.support.kinds import installed, make

@@ -12,9 +12,9 @@ from contextvars import Context
 from typing import Any, Final
 
 from dref_django.core import event_loop
-from dref_django.core.concurrency.threads import is_uwsgi_master, start_thread
+from dref_django.core.concurrency.threads import start_thread
 from dref_django.core.concurrency.waker import Waker
-from dref_django.core.process import lifecycle
+from dref_django.core.process import lifecycle, role
 
 KEEP_SECONDS: Final = 180.0
 """How long after the last call the pings go on."""
@@ -34,7 +34,7 @@ class ThreadKeepAlive:
     def note_call(self, now: float) -> None:
         has_ended = now >= self._until
         self._until = now + KEEP_SECONDS
-        if has_ended and not lifecycle.is_exiting() and not is_uwsgi_master():
+        if has_ended and not lifecycle.is_exiting() and not role.is_master():
             self._stopped.set()  # the previous thread may not have noticed its end yet
             self._stopped = Waker()
             start_thread(self._run, "dref-redis-keep-alive", self._stopped)

@@ -15,7 +15,7 @@ from dref_django.core.concurrency.connections import close_thread_connections
 from dref_django.core.concurrency.threads import start_thread
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.process import lifecycle
-from dref_django.core.process.command_line import has_runner_started
+from dref_django.core.process.role import has_runner_started
 
 from .log_handlers import deferred
 

@@ -5,16 +5,12 @@ do not derive from `Exception`.
 """
 
 from collections.abc import Callable, Iterable
-from typing import Final
 
-_CLASSES: Final = frozenset(
-    {"billiard.exceptions.SoftTimeLimitExceeded", "huey.exceptions.TaskTimeout", "rq.timeouts.BaseTimeoutException"}
-)
-"""The time limits of Celery, Huey and RQ, by name, so that none of these packages has to be imported."""
+from dref_django.core import neighbours
 
 
 def is_time_limit(error: BaseException) -> bool:
-    return any(f"{kind.__module__}.{kind.__name__}" in _CLASSES for kind in type(error).__mro__)
+    return any(f"{kind.__module__}.{kind.__name__}" in neighbours.time_limits for kind in type(error).__mro__)
 
 
 def is_interruption(error: BaseException) -> bool:

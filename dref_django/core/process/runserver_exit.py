@@ -5,7 +5,6 @@ there is no handler for SIGTERM.
 """
 
 import atexit
-import os
 import signal
 import subprocess
 import sys
@@ -15,6 +14,7 @@ from typing import Any, Final
 
 from django.utils import autoreload
 
+from . import role
 from .lifecycle import end_process
 
 GRACE: Final = 30.0
@@ -26,15 +26,15 @@ def install() -> None:
 
     Call it at import: the reloader never uses a backend, and only the main thread can set a signal handler.
     """
-    if sys.argv[1:2] != ["runserver"]:
+    command = role.ARGUMENTS[1:]
+    if command[:1] != ("runserver",):
         return
-    has_reloader = "--noreload" not in sys.argv
-    if has_reloader and os.environ.get(autoreload.DJANGO_AUTORELOAD_ENV) != "true":
+    if role.is_reloader(command):
         vars(autoreload)["subprocess"] = _PatientSubprocess()
         return
     atexit.register(signal.signal, signal.SIGTERM, signal.SIG_IGN)  # runs before our hooks, which SIGTERM would cut off
     is_main_thread = threading.current_thread() is threading.main_thread()
-    if not has_reloader and is_main_thread and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+    if "--noreload" in command and is_main_thread and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         signal.signal(signal.SIGTERM, _end_and_die)
 
 

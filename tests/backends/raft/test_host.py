@@ -20,7 +20,6 @@ import pytest
 
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.backends.raft.client.attachment import is_short_lived
 from dref_django.backends.raft.cluster.diagnosis import leader_status
 from dref_django.backends.raft.disk.storage import DiskFull, Storage
 from dref_django.backends.raft.node.host import DATABASE
@@ -29,6 +28,7 @@ from dref_django.backends.raft.node.node import Node
 from dref_django.backends.raft.node.state_machine import StateMachine
 from dref_django.backends.raft.requests import Answer
 from dref_django.core.commands import Add, Read, Write
+from dref_django.core.process import role
 from dref_django.core.store.store import VERSION
 from dref_django.exceptions import Unavailable
 from dref_django.testing.conformance import Listener
@@ -290,8 +290,8 @@ class TestWhoHosts:
     def test_commands_and_shells_are_short_lived(
         self, monkeypatch: pytest.MonkeyPatch, arguments: list[str], short: bool
     ) -> None:
-        monkeypatch.setattr(sys, "argv", arguments)
-        assert is_short_lived() is short
+        monkeypatch.setattr(role, "ARGUMENTS", tuple(arguments))
+        assert role.is_short_lived() is short
 
     def test_new_data_directory_stays_out_of_the_repository(self, tmp_path: Path) -> None:
         lock = HostLock.take(tmp_path / "dref-data")

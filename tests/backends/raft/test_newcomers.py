@@ -3,7 +3,6 @@
 import json
 import os
 import socket
-import sys
 from contextlib import ExitStack, closing
 from functools import partial
 
@@ -18,6 +17,7 @@ from dref_django.backends.raft.cluster.recovery import recover
 from dref_django.backends.raft.node import roster
 from dref_django.backends.raft.transport import dial
 from dref_django.core.commands import Add, Read
+from dref_django.core.process import role
 from dref_django.exceptions import Unavailable
 from tests.support.forked import Python
 from tests.support.patience import PATIENCE
@@ -39,7 +39,7 @@ def start(tmp_path, monkeypatch):
         options |= {"DATA_DIR": str(tmp_path / str(port)), "BOOTSTRAP_EXPECT": 1, **more}
         backend = started.enter_context(closing(RaftBackend(Params(timeout=PATIENCE, options=options))))
         with monkeypatch.context() as patch:
-            patch.setattr(sys, "argv", program)
+            patch.setattr(role, "ARGUMENTS", tuple(program))
             backend.attach()
         return backend
 

@@ -1,4 +1,4 @@
-"""Runs the exit hooks under uvicorn, which ends its process by a signal, so that Python runs no `atexit` hook.
+"""uvicorn: runs the exit hooks, because it ends its process by a signal, so that Python runs no `atexit` hook.
 
 There is no hook for this. Django does not speak ASGI's lifespan protocol, and uvicorn replaces the signal handlers
 before it loads the application.
@@ -12,19 +12,11 @@ import sys
 from functools import cache, wraps
 from typing import Any
 
-from dref_django.core.hooks.first_request import at_first_request
-
-from .lifecycle import end_process
+lazy from dref_django.core.process.lifecycle import end_process
 
 
-def install() -> None:
-    """Makes uvicorn run the exit hooks at shutdown. The hooks matter only once a backend is used, so call it then."""
-    _wrap_if_imported()
-    at_first_request(_wrap_if_imported)  # a command may use a backend, and import uvicorn afterwards
-
-
-def _wrap_if_imported() -> None:
-    if server_class := getattr(sys.modules.get("uvicorn"), "Server", None):
+def prepare_exit() -> None:
+    if server_class := getattr(sys.modules["uvicorn"], "Server", None):
         _wrap(server_class)
 
 

@@ -1,4 +1,4 @@
-"""Runs the exit hooks in RQ's work horse, the process of one job, which ends by `os._exit()`.
+"""RQ: runs the exit hooks in its work horse, the process of one job, which ends by `os._exit()`.
 
 RQ's own hooks, a worker class or a job's callbacks, would have to be set by each project.
 """
@@ -8,24 +8,24 @@ import sys
 import threading
 import traceback
 from functools import cache, wraps
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
-from .lifecycle import Stage, end_process, register
+lazy from dref_django.core.process.lifecycle import end_process
 
 IN_WORK_HORSE: Final = frozenset(("fork_work_horse", "main_work_horse"))
 """The names of the RQ worker methods that identify a work horse: one of them is on its stack from start to end."""
 
 
-@cache
-def install() -> None:
-    """Makes RQ's job processes run the exit hooks. Call it at the first use of a backend, in a job or in the worker."""
-    _wrap_in_work_horse()
-    register(Stage.PROCESS, after_fork=_wrap_in_work_horse)
-
-
-def _wrap_in_work_horse() -> None:
+def prepare_exit() -> None:
     if "rq.worker" in sys.modules and _is_work_horse():
         _wrap()
+
+
+def failure_of_task(job: Any, result: Any) -> str | None:
+    is_job = isinstance(result, getattr(sys.modules.get("rq.job"), "Job", ()))
+    if is_job and result.get_status(refresh=False) == "failed":
+        return getattr(result.latest_result(), "exc_string", "") or ""
+    return None
 
 
 def _is_work_horse() -> bool:

@@ -1,0 +1,54 @@
+"""How the core asks about other projects' packages without naming them. `contrib/__init__.py` fills these tables.
+
+An adapter is a module in `contrib/` whose functions are named after the hooks below. It is imported only in a process
+that has imported its package.
+"""
+
+import sys
+from importlib import import_module
+from typing import Any, Final, Literal
+
+type Hook = Literal[
+    "app_ready",  # Django has loaded all apps
+    # the process
+    "is_master",  # whether it forks without Python's hooks
+    "start_in_workers",  # (start) call it in each process that will serve requests or tasks
+    "before_each_task",  # (function)
+    "thread_started",  # called in each of our threads
+    "prepare_exit",  # make sure that the exit hooks run. Called again after a fork, and at the first request
+    "before_shutdown",  # (function) call it while requests still run, if the exit hooks will not
+    "exiting",  # the exit hooks are about to run
+    # requests and transactions
+    "has_lost_peer",  # whether a client can forge the address that Django sees
+    "rolled_back",  # (alias) a transaction has ended with an error that is not a `DatabaseError`
+    # the tasks that schedules enqueue
+    "copy_of_task",  # (job) if it cannot be sent twice
+    "is_eager_task",  # (job) whether it runs while it is enqueued
+    "failure_of_task",  # (job, result) its exception or traceback, if it has failed while it was enqueued
+    "stores_results",  # (job) whether any host can ask if it has ended
+    "ids_of_tasks",  # (result) of a group
+    "have_tasks_ended",  # (job, ids)
+]
+
+adapters: Final[dict[str, str]] = {}
+"""The path of each adapter, by the module whose import shows that its package is in use."""
+time_limits: Final[set[str]] = set()
+"""The paths of the exceptions with which task queues end a task."""
+server_loaders: Final[set[str]] = set()
+"""The modules that load the application in a process that is about to serve it."""
+lasting_commands: Final[set[str]] = set()
+"""The management commands that run until they are stopped."""
+brief_commands: Final[set[str]] = set()
+"""The management commands that are neither servers nor workers."""
+proxy_classes: Final[set[str]] = set()
+"""The names of the classes in which monitoring agents wrap functions."""
+
+
+def ask(hook: Hook, *arguments: Any) -> Any:
+    """Calls `hook` of each adapter in use, until one answers with neither None nor False. Returns that, or None."""
+    for package, path in adapters.items():
+        if sys.modules.get(package) is not None and (function := getattr(import_module(path), hook, None)):
+            answer = function(*arguments)
+            if answer is not None and answer is not False:
+                return answer
+    return None

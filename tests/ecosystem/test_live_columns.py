@@ -65,6 +65,12 @@ def test_page_gets_only_the_row_of_its_own_tenant():
     assert found["pass is rejected"]
 
 
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_page_follows_a_foreign_key_within_its_own_tenant():
+    found = json.loads(run_python(TENANTS.replace("tenant_columns", "tenant_routes")).splitlines()[-1])
+    assert found == [["north 2", 12], ["forbidden", "forbidden"]]
+
+
 @pytest.mark.usefixtures("redis_server")
 def test_page_is_current_while_a_query_cache_is_not(tmp_path):
     assert run_python(CACHEOPS % str(tmp_path / "db")).split() == ["first"]

@@ -20,7 +20,7 @@ class ColumnStream:
 
     def __init__(self, name: str) -> None:
         cell = cell_of(name)
-        if cell is None:
+        if cell is None or cell.table.route is not None:  # nothing here could ask the policy about a route's row
             raise InvalidName(
                 f"{name!r} is not a live column. The name must have the form 'dref.column:shop.ticket.7.status', "
                 "and track(live=...) must list the column."

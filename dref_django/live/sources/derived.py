@@ -15,6 +15,12 @@ class Loaded:
     """Wraps a change's value that is already a Python object, and must not be decoded by a codec."""
 
     value: Any
+    reached: tuple[str, ...] = ()
+    """If foreign keys have led to the value: the names that the policy must allow before a page gets it."""
+
+
+def reached_by(data: object) -> tuple[str, ...]:
+    return data.reached if isinstance(data, Loaded) else ()
 
 
 class DerivedValue:
@@ -34,7 +40,7 @@ class DerivedValue:
 
     def loaded(self, value: Any) -> RawChange:
         """Builds an update for live pages that holds `value` unencoded, so template filters get its Python type."""
-        return self._change(Loaded(value))
+        return self._change(value if isinstance(value, Loaded) else Loaded(value))
 
     def deletion(self) -> RawChange:
         return self._change(None)

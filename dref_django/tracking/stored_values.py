@@ -15,7 +15,9 @@ _columns: Final[dict[type[Model], set[str]]] = {}
 
 def remember(model: type[Model], name: str) -> None:
     """Makes the instances of a model, its proxies and its children remember the stored value of the field `name`."""
-    _columns.setdefault(model, set()).add(name)
+    if name in _columns.get(model, ()):
+        return
+    _columns[model] = {*_columns.get(model, ()), name}  # a tag may call this while other threads read the old set
     _fields.cache_clear()
     class_prepared.connect(_connect)
     _connect(model)

@@ -23,7 +23,7 @@ from tests.support.forked import run
 
 EXAMPLE = re.compile(r"::\n\n((?: {4}.*\n|\n)+)")
 # Django generates the manager, so its example is that of DRefQuerySet. An async twin only names its sync function.
-SHOWN_ELSEWHERE = {"DRefManager", "aprefetch_refs"}
+SHOWN_ELSEWHERE = {"DRefManager", "aprefetch_refs", "alive_page", "LivePage"}  # `live_page()` shows its result
 
 
 def exports():

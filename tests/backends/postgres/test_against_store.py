@@ -182,7 +182,8 @@ class InBulk(Commands):
         names = self._chance.sample(NAMES, choose((2, 3)))
         finds = [Find(name, self._chance.randbytes(8)) for name in names]
         self.finds += finds
-        writes: list[Command] = [Write(each.name, choose((0, INT_MIN, b"", b"abc")), op=each.op) for each in finds]
+        values, ttls = (0, INT_MIN, b"", b"abc"), (None, None, 1, 10**6)
+        writes: list[Command] = [Write(each.name, choose(values), None, choose(ttls), each.op) for each in finds]
         deletes: list[Command] = [Delete(each.name, op=each.op) for each in finds]
         expiry: list[Command] = [Expire(names[0], choose((1, 10**6)))]
         return choose((writes, deletes, expiry, [*self.finds[-60:], *map(Read, NAMES)], [self._entry()]))

@@ -7,7 +7,7 @@ becomes a ref field run before all migrations, and so does the lock of `dref run
 from contextlib import suppress
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, migrations
+from django.db import connections, migrations, router
 from django.db.migrations.recorder import MigrationRecorder
 
 from dref_django.backends import settings as conf
@@ -19,7 +19,7 @@ from ._repair import APP, make_early, make_for_lock
 
 def prepare_plan(plan: Plan, alias: str) -> None:
     """Creates a backend's tables if it uses this database, now or during a plan that applies our first migration."""
-    if not _has_backend(alias):
+    if not _backends_in(alias):
         return
     connection = connections[alias]
     ordered = [migration for migration, _ in plan]
@@ -56,6 +56,18 @@ def prepare_lock(using: str) -> None:
         connection.close()
 
 
+def index_changes(alias: str) -> str:
+    """Builds the index for the flusher, if a backend in this database has mirrored fields. Returns why it could not."""
+    from dref_django.monitoring.ref_fields import has_mirrors
+
+    # Under django-tenants, the router rules out a further attempt for each tenant.
+    if conf.is_test_run() or not router.allow_migrate(alias, APP) or not any(map(has_mirrors, _backends_in(alias))):
+        return ""
+    from dref_django.backends.postgres import change_index  # other sites may lack psycopg 3
+
+    return change_index.build(connections[alias])
+
+
 def _database_of(using: str) -> str | None:
     """Returns the alias in DATABASES that holds this backend's tables, or None. Does not load the backend."""
     configuration = conf.configuration_in_use(using)
@@ -64,10 +76,13 @@ def _database_of(using: str) -> str | None:
     return bare(str(configuration.params.options.get("DATABASE_ALIAS", "default")))
 
 
-def _has_backend(alias: str) -> bool:
+def _backends_in(alias: str) -> list[str]:
+    found = []
     with suppress(ImproperlyConfigured):  # the system checks report it
-        return any(_database_of(using) == alias for using in conf.aliases())
-    return False
+        for using in conf.aliases():
+            if _database_of(using) == alias:
+                found.append(using)  # noqa: PERF401 - an error keeps those that came before it
+    return found
 
 
 def _may_use_backend(migration: migrations.Migration) -> bool:

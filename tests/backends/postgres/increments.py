@@ -62,3 +62,12 @@ async def assert_heard(writer, listening, name):
     for _ in range(3):
         version = increment(writer, name).version
         await until(lambda: version in [notice.version for notice in listening.heard.notices])  # noqa: B023
+
+
+def set_clock(url, seconds):
+    """Shifts the server's clock in this database. All of the backend's SQL reads it through one function."""
+    now = f"(date_part('epoch', clock_timestamp()) * 1000000)::bigint + {int(seconds * 1e6)}"
+    with psycopg.connect(url) as session:
+        session.execute(
+            f"CREATE OR REPLACE FUNCTION dref_now(p_now bigint) RETURNS bigint RETURN coalesce(p_now, {now})"
+        )

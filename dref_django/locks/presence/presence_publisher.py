@@ -20,10 +20,10 @@ from itertools import chain, count
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
-from dref_django.backends.flows import Flow, adrive, scan
+from dref_django.backends.flows import Flow, adrive
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.core import event_loop
-from dref_django.core.commands import Acquire, Command, Delete, Inspect, Reply, Row, Scan, Status, Write, in_batches
+from dref_django.core.commands import Acquire, Command, Delete, Inspect, Reply, Scan, Status, Write, in_batches
 from dref_django.core.concurrency.backoff import RETRY
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.mutex import new_mutex
@@ -276,7 +276,16 @@ class PresencePublisher:
         self._held = hold(backend, session, Grant(lease_of(session), session, reply.token, sent), self._ttl)
         self._held.is_lock = False  # after a loss, the members join again automatically
         self._held.when_lost(self._lease_lost)
-        yield from delete_dead_entries()
+        # The join waits for only one short page, because the entries of all rooms may take seconds to scan.
+        if cursor := (yield from delete_dead_entries("", BATCH)):
+            event_loop.submit(self._delete_remaining_dead_entries(cursor))
+
+    async def _delete_remaining_dead_entries(self, cursor: str) -> None:
+        try:
+            while cursor and not self._closed:
+                cursor = await adrive(self._backend, delete_dead_entries(cursor, PAGE))
+        except DRefError as error:
+            logger.info("dref: could not remove the presence of dead processes; a later process will: %s", error)
 
     def _write_names(self, names: Sequence[str]) -> Flow[None]:
         encoded = self._encoded(names)
@@ -356,14 +365,14 @@ def delete_entries(entries: Sequence[str]) -> Flow[None]:
         yield [Delete(entry, op=new_idempotency_key()) for entry in entries[start : start + BATCH]]
 
 
-def delete_dead_entries() -> Flow[None]:
-    """Deletes the entries that dead processes have left in any presence list."""
-    rows: list[Row] = []
-    yield from scan(Scan(GROUP + GROUP_SEPARATOR, limit=PAGE), rows.extend)
-    entries = [row.name for row in rows]
+def delete_dead_entries(after: str, limit: int) -> Flow[str]:
+    """Deletes the entries of dead processes in one page of a scan of all presence lists. Returns the next cursor."""
+    reply: Reply = yield Scan(GROUP + GROUP_SEPARATOR, after, limit)
+    entries = [row.name for row in reply.page]
     sessions = sessions_of(entries)
     dead = sessions.difference((yield from live_sessions(sorted(sessions))))
     yield from delete_entries([entry for entry in entries if session_of(entry) in dead])
+    return reply.cursor
 
 
 publisher_of: Final = lifecycle.PerBackend(

@@ -12,7 +12,7 @@ from dref_django.backends.flows import Flow
 from dref_django.core.process import lifecycle
 from dref_django.live.protocol.json_view import to_json, view_of
 from dref_django.live.rendering.parts import Part
-from dref_django.live.sources.rooms import VIEWERS, value_of
+from dref_django.live.sources.rooms import VISITED, value_of
 from dref_django.locks.presence.presence import read_room
 
 LONGEST: Final = 15.0
@@ -57,7 +57,7 @@ class ViewersCache:
         """Reads the room's members and remembers them. `version` must have been read first."""
         now = self._clock()
         members, seconds = yield from read_room(room)
-        value = view_of(value_of(VIEWERS + room, members))
+        value = view_of(value_of(VISITED + room, members))
         digest = salted_hmac("dref_django.live.viewers", to_json(value), algorithm="sha256").hexdigest()
         found = Viewers(value, digest, version, now + min(seconds, LONGEST), {})
         if now >= self._next_cleanup:

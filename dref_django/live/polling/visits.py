@@ -23,7 +23,7 @@ from dref_django.core.commands import check_name
 from dref_django.exceptions import Unavailable, ValueTooLarge
 from dref_django.live import policy as policies
 from dref_django.live.protocol import wire
-from dref_django.live.sources.rooms import VIEWERS, room_of
+from dref_django.live.sources.rooms import VISITED, room_of
 from dref_django.locks.presence.presence import checked_info
 from dref_django.locks.presence.presence_visits import HIDDEN, Visit
 
@@ -107,7 +107,7 @@ def _places(asked: wire.ClientRequest) -> list[Place]:
     for key, id_ in islice(asked.visits().items(), MAX_VISITS):
         name, alias = wire.split_key(key)
         alias = alias or conf.DEFAULT_ALIAS
-        if name.startswith(VIEWERS) and (room := room_of(name)) is not None and alias in conf.aliases():
+        if name.startswith(VISITED) and (room := room_of(name)) is not None and alias in conf.aliases():
             places.append(Place(key, alias, Visit(room, id_)))
     return places
 

@@ -19,6 +19,7 @@ BODIES = {
     "presence": """{% dref_presence group id="names" %} {% dref_presence group count=True id="count" %}
         {% dref_block visits %}{{ visits }}
         {% dref_presence group template="member.html" id="own" %}{% enddref_block %}""",
+    "observing": '{% dref_presence group join=False id="names" %}',
     "counting": "{% dref_block visits %}<p>{{ count }}</p>{% enddref_block %}",
 }
 BODIES["everything"] = (

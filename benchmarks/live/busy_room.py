@@ -1,8 +1,8 @@
 """Does joining a room cost more after many visits?
 
 A room has six members. A page joins it and reads its members, as its first poll does. That is measured in a new room,
-and in a room that 18,000 pages have visited and left. "first join" is a process's first `Presence.join()`, before and
-after those visits. The times are medians, and include the backend's server.
+and in a room that 18,000 pages have visited and left. "first join" is a process's first `Presence.join()`, in a
+store with those visits and in one without. The times are medians, and include the backend's server.
 
 `python -m benchmarks.live.busy_room 1000` is a quick trial with 1,000 visits.
 """
@@ -19,7 +19,7 @@ from benchmarks import harness
 
 VISITS: Final = 18_000
 MEMBERS: Final = 6
-SAMPLES: Final = 25
+SAMPLES: Final = 100
 HEAD: Final = ("backend", "operation", "ms at first", "ms after the visits", "ratio of costs")
 
 
@@ -75,30 +75,36 @@ class Room:
         return seconds
 
 
-def milliseconds(measure: Callable[[], float]) -> float:
-    return 1000 * median(measure() for _ in range(SAMPLES))
-
-
-def row(alias: str, operation: str, first: float, later: float) -> tuple[str, ...]:
-    return alias, operation, f"{first:.2f}", f"{later:.2f}", f"{later / first:.2f}"
+def compared(new: Callable[[], float], busy: Callable[[], float]) -> tuple[str, str, str]:
+    """Measures in turns, so that a change of the machine's load affects both."""
+    pairs = [(new(), busy()) for _ in range(SAMPLES)]
+    first, later = (1000 * median(seconds) for seconds in zip(*pairs, strict=True))
+    return f"{first:.2f}", f"{later:.2f}", f"{later / first:.2f}"
 
 
 def measure(alias: str, visits: int) -> list[tuple[str, ...]]:
+    new = Room(f"new_{alias}", "lobby")
     busy = Room(alias, "lobby")
-    first_join = milliseconds(busy.time_first_join)
     for _ in range(visits):
         busy.join()
         busy.leave()
-    later_join = milliseconds(busy.time_first_join)
-    # In turns, so that a change of the machine's load affects both.
-    pairs = [(Room(alias, f"new-{number}").time_page(), busy.time_page()) for number in range(SAMPLES)]
-    first, later = (1000 * median(seconds) for seconds in zip(*pairs, strict=True))
-    return [row(alias, "a page joins", first, later), row(alias, "first join", first_join, later_join)]
+    first_join = compared(new.time_first_join, busy.time_first_join)
+    names = (f"room-{number}" for number in count())
+    page = compared(lambda: Room(f"new_{alias}", next(names)).time_page(), busy.time_page)
+    return [(alias, "a page joins", *page), (alias, "first join", *first_join)]
 
 
 def main(visits: int = VISITS) -> None:
-    harness.set_up()
-    harness.table(HEAD, [each for alias in ("redis", "postgres") for each in measure(alias, visits)])
+    from django.conf import settings
+    from django.test import override_settings
+
+    servers = harness.set_up()
+    new = {
+        "new_redis": {"BACKEND": "redis", "KEY_PREFIX": "new", "OPTIONS": {"URL": servers.redis}},
+        "new_postgres": {"BACKEND": "postgres", "KEY_PREFIX": "new"},
+    }
+    with override_settings(DREF_BACKENDS=settings.DREF_BACKENDS | new):
+        harness.table(HEAD, [row for alias in ("redis", "postgres") for row in measure(alias, visits)])
 
 
 if __name__ == "__main__":

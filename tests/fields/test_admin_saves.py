@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import pytest
 from django import forms
 from django.contrib import admin
+from django.contrib.admin import ActionLocation
 from django.contrib.admin.models import LogEntry
 from django.core.files.storage import FileSystemStorage
 from django.core.files.uploadedfile import SimpleUploadedFile
@@ -34,6 +35,7 @@ class ArticleAdmin(admin.ModelAdmin):
     list_editable = ("title", "views")
     actions = ("reset",)
 
+    @admin.action(location=[ActionLocation.CHANGE_LIST, ActionLocation.CHANGE_FORM])
     def reset(self, request, queryset):
         for article in queryset:
             article.views.set(0)
@@ -293,6 +295,13 @@ def test_outage_of_a_site_whose_layout_needs_a_ref(staff, monkeypatch):
     with outage():
         response = staff.client.get("/plain/shop/article/")
     assert (response.status_code, NOT_AVAILABLE in response.text) == (503, True)
+
+
+def test_action_on_the_form_that_fails_may_have_changed_something(staff):
+    url, _ = staff.open()
+    with outage():
+        response = staff.client.post(url, {"CHANGE_FORM-action": "reset", "_selected_action": staff.article.pk})
+    assert (response.status_code, UNCERTAIN in response.text, "reload" in response.text) == (503, True, False)
 
 
 def test_action_that_fails_may_have_changed_some_rows(staff):

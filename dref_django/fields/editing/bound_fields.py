@@ -1,18 +1,23 @@
-"""Renders the hidden input in which a form carries the value that it showed for a ref field."""
+"""Renders the inputs in which a form carries what it showed for a ref field, and how a conflict is resolved."""
 
 import re
 from copy import copy
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 from django import forms
 from django.db import models
 from django.forms.widgets import Input
-from django.utils.html import escape
+from django.utils.crypto import constant_time_compare, salted_hmac
+from django.utils.html import escape, format_html
 from django.utils.safestring import SafeString
+from django.utils.translation import gettext as _
 
 from dref_django.fields import row_state
 from dref_django.fields.row_state import Drafted, Edited, Saved, Staged
+
+_ROW_NUMBER: Final = re.compile(r"-\d+$")
+"""Ends the prefix of a form in a formset."""
 
 
 def hides_value(widget: forms.Widget) -> bool:
@@ -25,9 +30,53 @@ def was_withheld(form: forms.BaseForm, name: str) -> bool:
     return _marker_name(form, name) in form.data
 
 
-def reported(form: forms.BaseForm, name: str) -> str | None:
-    """Returns the conflict that the form's data says its page has reported for this field, or None."""
-    return form.data.get(conflict_name(form, name)) or None
+def reported(form: forms.BaseForm, name: str) -> str:
+    """Returns the conflict that the form's data says its page has reported for this field, or an empty string."""
+    return str(form.data.get(conflict_name(form, name)) or "")
+
+
+def is_kept(form: forms.BaseForm, name: str) -> bool:
+    """Whether the user has selected "Keep the other value" for this field."""
+    return bool(form.data.get(_keep_name(form, name)))
+
+
+def may_quote(form: forms.BaseForm, field: Any, stored: Any) -> bool:
+    """Whether the submitted page showed this field's value openly, and its widget would show `stored` too."""
+    name = field.ref_field.name
+    if name not in form.fields or not _has_proof(form[name]) or _is_proposal(form[name], _row_of(form)):
+        return False
+    value = field.prepare_value(stored)
+    html = field.widget.render(form[name].html_name, value, {"id": form[name].auto_id}, renderer=form.renderer)
+    return not _is_masked(field, value, field.widget, html)
+
+
+def _proof(field: forms.BoundField) -> tuple[str, str]:
+    """Returns the name and the signed value of the hidden input which proves that a page showed a value openly.
+
+    A view may mask a value on GET only, and anybody can add `initial-<name>` to a POST to provoke a conflict.
+    A formset has one proof for all rows, because each input counts toward `DATA_UPLOAD_MAX_NUMBER_FIELDS`.
+    """
+    form: Any = field.form
+    prefix, is_in_formset = _ROW_NUMBER.subn("", form.prefix or "")
+    scope = prefix if is_in_formset else form.instance.pk
+    signed = f"{form.instance._meta.label}.{field.name} {is_in_formset} {scope}"
+    signature = salted_hmac("dref_django.fields.editing", signed, algorithm="sha256").hexdigest()
+    return "-".join(filter(None, ["initial", prefix, field.name, "open"])), signature
+
+
+def _has_proof(field: forms.BoundField) -> bool:
+    name, signature = _proof(field)
+    return constant_time_compare(field.form.data.get(name, ""), signature)
+
+
+def _row_of(form: forms.BaseForm) -> models.Model | None:
+    """Returns the stored row that the form edits, or None."""
+    row = getattr(form, "instance", None)
+    return row if isinstance(row, models.Model) and not row._state.adding else None
+
+
+def _keep_name(form: forms.BaseForm, name: str) -> str:
+    return f"{form.add_initial_prefix(name)}-keep"
 
 
 def conflict_name(form: forms.BaseForm, name: str) -> str:
@@ -40,6 +89,14 @@ def _marker_name(form: forms.BaseForm, name: str) -> str:
 
 class _WithShown(forms.BoundField):
     """A bound field whose `as_widget()` also renders Django's hidden initial input. Wagtail calls only that method."""
+
+    def build_widget_attrs(self, attrs: Any, widget: Any = None) -> Any:
+        attrs = super().build_widget_attrs(attrs, widget)
+        widget = widget or self.field.widget
+        if _row_of(self.form) is not None and not widget.is_hidden and "autocomplete" not in widget.attrs:
+            # After Back or a reload, a browser would restore an old entry beside a new hidden input: a false edit.
+            attrs.setdefault("autocomplete", "off")
+        return attrs
 
     def as_widget(self, widget: Any = None, attrs: Any = None, only_initial: bool = False) -> SafeString:
         html = super().as_widget(widget, attrs, only_initial)
@@ -55,21 +112,41 @@ class _WithShown(forms.BoundField):
         if isinstance(state, Drafted):  # the form shows the draft's value, but replaces the stored one
             compared.initial = state.shown
         widget = widget or self.field.widget
-        if (hides_value(widget) or _is_masked(self, widget, html)) and _would_reveal_value(compared):
+        is_hidden = hides_value(widget) or _is_masked(self.field, self.value(), widget, html)
+        if is_hidden and _would_reveal_value(compared):
             return html + self._marker()
         if not self.form.is_bound and _is_proposal(self, row):
             return html  # without the hidden input, it is saved like a column
-        return html + compared.as_hidden(only_initial=True) + self._conflict()
+        html += compared.as_hidden(only_initial=True)
+        if not is_hidden and self._needs_proof():
+            html += forms.HiddenInput().render(*_proof(self), renderer=self.form.renderer)
+        return html + self._conflict()
+
+    def _needs_proof(self) -> bool:
+        is_always_quoted = isinstance(self.field, forms.IntegerField | forms.BooleanField | forms.ChoiceField)
+        number = _ROW_NUMBER.search(self.form.prefix or "")
+        is_later_row = number is not None and number[0] != "-0"
+        if is_always_quoted or is_later_row or _row_of(self.form) is None:
+            return False
+        return not self.form.is_bound or _has_proof(self)
 
     def _conflict(self) -> SafeString:
-        """Renders the input by which the next Save replaces the value that an error has reported."""
+        """Renders the inputs by which the next Save replaces or keeps the value that an error has reported."""
         if not self.form.is_bound:
             return SafeString()
         field: Any = self.field
         conflict = (self.errors and field.conflict) or reported(self.form, self.name)
         if not conflict:
             return SafeString()
-        return forms.HiddenInput().render(conflict_name(self.form, self.name), conflict, renderer=self.form.renderer)
+        form = self.form
+        return format_html(
+            '{} <label class="dref-keep nowrap">{} {}</label>',
+            forms.HiddenInput().render(conflict_name(form, self.name), conflict, renderer=form.renderer),
+            forms.CheckboxInput({"autocomplete": "off"}).render(
+                _keep_name(form, self.name), is_kept(form, self.name), renderer=form.renderer
+            ),
+            _("Keep the other value"),
+        )
 
     def _marker(self) -> SafeString:
         return forms.HiddenInput().render(_marker_name(self.form, self.name), "1", renderer=self.form.renderer)
@@ -80,15 +157,15 @@ class _WithShown(forms.BoundField):
     __html__ = __str__
 
 
-def _is_masked(field: forms.BoundField, widget: forms.Widget, html: str) -> bool:
+def _is_masked(field: forms.Field, value: Any, widget: forms.Widget, html: str) -> bool:
     """Whether the widget has left the value out of its HTML, as one does that shows "****".
 
     Only text inputs and disabled fields count. Any other widget may have the value in a form that we don't know.
     """
     is_text = isinstance(widget, Input | forms.Textarea) and not isinstance(widget, forms.CheckboxInput)
-    if widget.is_hidden or not (is_text or field.field.disabled):
+    if widget.is_hidden or not (is_text or field.disabled):
         return False
-    text = forms.Widget.format_value(widget, field.value())  # localized, but without the widget's own changes
+    text = forms.Widget.format_value(widget, value)  # localized, but without the widget's own changes
     return text is not None and not re.search(rf"(?<!\w){re.escape(escape(text))}(?!\w)", html)
 
 

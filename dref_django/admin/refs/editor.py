@@ -69,7 +69,7 @@ class Editor:
 
     @property
     def may_reset(self) -> bool:
-        return has_default(self.ref) and self.stored.version != ABSENT
+        return self.resets or (has_default(self.ref) and self.stored.version != ABSENT)
 
     def rows(self) -> list[tuple[Input, str | None]]:
         """Returns each input together with the display text of its default, or with None if the ref has no default."""
@@ -114,6 +114,17 @@ class Editor:
             self.error = _("Either edit this value or reset it, not both.")
         elif self.was_changed_by_another:
             self._is_reset_contested, self.error = True, _("Somebody else has changed this value in the meantime.")
+
+    def repeat(self, posted: Mapping[str, Any]) -> None:
+        """Makes the form show this ref's posted data again, so that it sends the same. See `Input.repeat`."""
+        self.resets = f"reset:{self.stored.name}" in posted
+        self._overwrites = f"overwrite:{self.stored.name}" in posted
+        for each in self.inputs:
+            if f"shown{each.name}" in posted:
+                each.repeat(posted)
+            else:
+                each.stored = None
+                each.value = UNSET
 
     def _read(self) -> None:
         edits = {}
@@ -163,17 +174,31 @@ class Editor:
 
 
 class Sheet:
-    """A form that edits one or more refs of a backend. `refs` pairs each ref with a fallback label."""
+    """A form that edits one or more refs of a backend. `refs` pairs each ref with a fallback label.
 
-    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], layout: Layout) -> None:
+    With `unsaved`, the data of a POST that has failed, it shows that data again and doesn't use the backend.
+    """
+
+    def __init__(
+        self, refs: Sequence[tuple[BaseRef[Any], str]], layout: Layout, unsaved: Mapping[str, Any] | None = None
+    ) -> None:
         self._refs = refs
         self._frame = layout
         self._using = layout.using
-        self._load()
+        self.editors: list[Editor]
+        if unsaved is None:
+            self._load()
+            return
+        self._build([catalog.StoredRef(ref.name, ABSENT, 0, None, None, self._using) for ref, _label in refs])
+        self.editors = [editor for editor in self.editors if editor.is_in(unsaved)]
+        for editor in self.editors:
+            editor.repeat(unsaved)
 
     def _load(self) -> None:
-        stored = catalog.find_all([ref.name for ref, _label in self._refs], using=self._using)
-        self.editors: list[Editor] = []
+        self._build(catalog.find_all([ref.name for ref, _label in self._refs], using=self._using))
+
+    def _build(self, stored: Sequence[catalog.StoredRef]) -> None:
+        self.editors = []
         self.broken: dict[str, str] = {}
         """The error message, by label, of each ref that is left out of the form because its declaration is wrong."""
         for (ref, label), found in zip(self._refs, stored, strict=True):

@@ -49,12 +49,14 @@ class Input:
         self.help_text = path[-1].metadata.get("help_text", "") if path else ""
         self.error = ""
         self.is_contested = False
+        self.is_kept = False
         self.value = value
         self._type = type_
         self._scalar = None if type_ is None else input_for(type_)
         self.stored = self.text_of(value)
         """The stored value as the widget's text, or None if it cannot be written as text."""
         self.entered: str | None = None
+        self._posted_digest = ""
 
     @property
     def is_checkbox(self) -> bool:
@@ -76,7 +78,7 @@ class Input:
 
     @property
     def digest(self) -> str:
-        return self._digest(self.stored or "")
+        return self._posted_digest or self._digest(self.stored or "")
 
     @property
     def words(self) -> str:
@@ -108,16 +110,25 @@ class Input:
         shown = posted.get(f"shown{self.name}")
         if shown is None or self.stored is None:
             return False
-        text: str | None
-        if self.is_checkbox:
-            text = "true" if self.name in posted else "false"
-        else:
-            text = self.widget().value_from_datadict(posted, MultiValueDict(), self.name)
-        if text is not None and self._digest(text) not in (shown, self.digest):
+        text = self._posted_text(posted)
+        if text is not None and self._digest(text) != shown and f"keep{self.name}" not in posted:
             self.entered, self.is_contested = text, shown != self.digest
-            if self._is_entry_equal():
+            if self._digest(text) == self.digest or self._is_entry_equal():
                 self.entered, self.is_contested = None, False
+                return False
         return bool(shown != self.digest)
+
+    def repeat(self, posted: Mapping[str, Any]) -> None:
+        """Makes this input show what was posted, with the posted digest, while the stored value can't be read."""
+        self._posted_digest = posted[f"shown{self.name}"]
+        self.stored = self._posted_text(posted) or ""
+        self.is_kept = f"keep{self.name}" in posted
+
+    def _posted_text(self, posted: Mapping[str, Any]) -> str | None:
+        if self.is_checkbox:
+            return "true" if self.name in posted else "false"
+        text: str | None = self.widget().value_from_datadict(posted, MultiValueDict(), self.name)
+        return text
 
     def _is_entry_equal(self) -> bool:
         """Whether the entered text is only another spelling of the stored value, such as "240m" for 4h."""

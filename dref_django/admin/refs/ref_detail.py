@@ -2,6 +2,7 @@
 
 import json
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -49,6 +50,8 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     action = layout.action(_title(layout, name), layout.url("change", object_id=name))
     if "seen" in request.POST:  # a flag's form
         flags.prepare_action(layout, request, name)
+    elif "version" in request.POST and "revert" not in request.POST and rights.may_change(request, layout.entry):
+        action.form_again = partial(_form_again, layout, request, name)
     ref = _find(layout, name)
     flag = flags.flag_of(name, ref, layout.using)
     is_posted_as_value = "version" in request.POST and "seen" not in request.POST
@@ -69,6 +72,29 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     if ref is None:
         return layout.missing(name)
     return _show(layout, ref, name, sheet=sheet, conflict=sheet is not None and sheet.is_contested)
+
+
+def _form_again(layout: Layout, request: HttpRequest, name: str) -> HttpResponse:
+    """Shows the posted form after a failure, without calling the backend."""
+    declared = known_ref(name, layout.using)
+    title = layout.current_action.name
+    sheet = None
+    if declared is not None and "value" not in request.POST:
+        sheet = Sheet([(declared, title)], layout, unsaved=request.POST)
+    entered = request.POST.get("value", "")
+    context = {
+        "title": title,
+        "stored_name": catalog.label(name),
+        "is_unsaved": True,
+        "version": _seen_version(request),
+        "sheet": sheet if sheet is not None and sheet.editors else None,
+        "editable": True,
+        "entered": entered,
+        "rows": _rows(entered),
+        "overwrites": "overwrite" in request.POST,
+        "back": layout.list_url(),
+    }
+    return layout.render("ref.html", context, HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 def _leftover(layout: Layout, request: HttpRequest, ref: catalog.StoredRef) -> HttpResponse:
@@ -154,9 +180,13 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         "sparkline": sparkline([change["record"] for change in changes]),
         **more,
     }
-    context["rows"] = min(max(LEAST_ROWS, context["entered"].count("\n") + 1), MOST_ROWS)
+    context["rows"] = _rows(context["entered"])
     status = HTTPStatus.CONFLICT if more.get("conflict") else HTTPStatus.OK
     return layout.render("ref.html", context, status)
+
+
+def _rows(text: str) -> int:
+    return min(max(LEAST_ROWS, text.count("\n") + 1), MOST_ROWS)
 
 
 def _indented(text: str | None) -> str:

@@ -1,5 +1,6 @@
 """The admin's pages of settings. Each class that declares refs gets one form."""
 
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -18,6 +19,7 @@ from dref_django.refs import catalog
 from dref_django.refs.declared import declared_classes
 from dref_django.refs.history import LastChange
 from dref_django.rollouts.flag import Flag, running_rollout, state_in_words
+lazy from dref_django.refs.base import BaseRef
 
 from .editor import Editor, Sheet
 from .history import last_changes
@@ -46,9 +48,11 @@ def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     if owner is None or not (refs := refs_of(owner, layout.using)):
         raise Http404(f"no class {path} with refs is declared in this process")
     action = layout.action(title_of(owner), layout.url("form", object_id=path))
-    sheet = Sheet(refs, layout)
     if request.method == "POST":
         rights.demand(rights.may_change(request, RefSettings))
+        action.form_again = partial(_form_again, layout, request, refs)
+    sheet = Sheet(refs, layout)
+    if request.method == "POST":
         if any(isinstance(editor.ref, Flag) and editor.is_in(request.POST) for editor in sheet.editors):
             rights.demand(rights.may_change(request, RefFlag))
         if sheet.save(request):
@@ -60,6 +64,13 @@ def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
         "rows": [_row(layout, request, editor, changes.get(editor.stored.name)) for editor in sheet.editors],
     }
     return layout.render("settings.html", context, HTTPStatus.CONFLICT if sheet.is_contested else HTTPStatus.OK)
+
+
+def _form_again(layout: Layout, request: HttpRequest, refs: list[tuple[BaseRef[Any], str]]) -> HttpResponse:
+    sheet = Sheet(refs, layout, unsaved=request.POST)
+    rows = [{"editor": editor} for editor in sheet.editors]
+    context = {"title": layout.current_action.name, "sheet": sheet, "rows": rows}
+    return layout.render("settings.html", context, HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 def _row(layout: Layout, request: HttpRequest, editor: Editor, last_change: LastChange | None) -> dict[str, Any]:

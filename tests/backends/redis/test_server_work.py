@@ -1,4 +1,4 @@
-"""Expiring values and scans make the server do no work twice."""
+"""Expiring values, batches and scans make the server do no work twice."""
 
 from contextlib import closing
 
@@ -7,7 +7,7 @@ import redis
 
 from dref_django.backends import Params
 from dref_django.backends.redis.backend import RedisBackend
-from dref_django.core.commands import KEEP, Add, AddWithin, Read, Scan, Write
+from dref_django.core.commands import KEEP, Add, AddWithin, Delete, Read, Scan, Write
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.servers import RedisServer
 
@@ -26,9 +26,13 @@ def backend(server):
 
 
 def statistics_of(command, backend, server):
+    return statistics_of_batch([command], backend, server)
+
+
+def statistics_of_batch(commands, backend, server):
     with redis.Redis.from_url(server.url) as client:
         client.config_resetstat()
-        backend.execute([command])
+        backend.execute(commands)
         return client.info("all")
 
 
@@ -46,6 +50,31 @@ def test_bounded_add_takes_the_fast_path(backend, server, ttl, expiring):
     statistics = statistics_of(add, backend, server)
     assert statistics["cmdstat_hmget"]["calls"] == statistics["cmdstat_hset"]["calls"] == 1
     assert "cmdstat_hincrby" not in statistics
+
+
+@pytest.mark.parametrize("make", [Read, Delete, lambda name: Write(name, 7)], ids=["read", "delete", "write"])
+def test_batch_of_new_names_is_looked_up_at_once(backend, server, make):
+    backend.execute([Read("connected")])
+    assert "cmdstat_hmget" not in statistics_of_batch([make(f"n{number}") for number in range(100)], backend, server)
+
+
+def test_plain_reads_send_each_name_once(backend, server):
+    reads = [Read(f"{number:0200}") for number in range(100)]
+    backend.execute(reads)
+    assert statistics_of_batch(reads, backend, server)["total_net_input_bytes"] < 1.5 * 200 * len(reads)
+
+
+def test_batch_stops_sampling_an_index_whose_names_all_exist(backend, server):
+    writes = [Write(f"n{number}", 7) for number in range(200)]
+    assert statistics_of_batch(writes, backend, server)["cmdstat_zrandmember"]["calls"] < 20
+
+
+def test_batch_goes_on_sampling_an_index_whose_names_are_gone(backend, server):
+    backend.execute([Write(f"old{number}", 7) for number in range(1000)])
+    with redis.Redis.from_url(server.url) as client:
+        client.delete(*(backend.keys.entry(f"old{number}") for number in range(1000)))
+    writes = [Write(f"new{number}", 7) for number in range(200)]
+    assert statistics_of_batch(writes, backend, server)["cmdstat_zrem"]["calls"] > 200
 
 
 def test_scan_looks_small_values_up_once(backend, server):

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from benchmarks import harness
 
-RUNS = ("redis:100000", "redis:1000000", "postgres:100000", "raft:100000")
+RUNS = ("redis:100000", "postgres:100000", "raft:100000")
 PAGE = 1000
 MEASURE = """
 import resource, subprocess, sys
@@ -37,15 +37,20 @@ def main(runs: tuple[str, ...] = RUNS) -> None:
         kind, count = run.split(":")
         with tempfile.TemporaryDirectory() as folder:
             for what, command in commands(servers, kind, int(count), Path(folder)):
-                rows.append((f"{kind}, {int(count):,}", what, *measure(command, folder)))
-    harness.table(("refs", "command", "seconds", "seconds of processor", "peak MB"), rows)
+                rows.append((f"{kind}, {int(count):,}", what, *measure(command, folder, servers)))
+    harness.table(("refs", "command", "seconds", "seconds of processor", "the server's", "peak MB"), rows)
 
 
-def measure(command: list[str], folder: str) -> tuple[str, ...]:
+def measure(command: list[str], folder: str, servers: harness.Servers) -> tuple[str, ...]:
+    def server_time() -> float:
+        return harness.family_time(servers.pids) + time.process_time()  # this process runs the Raft node
+
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([folder, str(harness.ROOT)])}
+    before = server_time()
     began = time.perf_counter()
     processor, peak = subprocess.check_output([sys.executable, "-c", MEASURE, *command], env=environment).split()
-    return f"{time.perf_counter() - began:.1f}", f"{float(processor):.1f}", f"{int(peak) / 1e6:.0f}"
+    times = time.perf_counter() - began, float(processor), server_time() - before
+    return *(f"{seconds:.1f}" for seconds in times), f"{int(peak) / 1e6:.0f}"
 
 
 def commands(servers: harness.Servers, kind: str, count: int, folder: Path) -> Iterator[tuple[str, list[str]]]:
@@ -72,8 +77,10 @@ def commands(servers: harness.Servers, kind: str, count: int, folder: Path) -> I
         assert is_empty(store)  # on raft this process hosts the node from now on
         yield "dref restore", [*dref, "restore", str(ours)]
         yield "dref backup", [*dref, "backup", str(ours)]
-    with ours.open("rb") as file:
-        assert sum(1 for _ in BackupReader(file).entries()) == count
+        with ours.open("rb") as file:
+            assert sum(1 for _ in BackupReader(file).entries()) == count
+        write_backup(ours, count, deadline=int((time.time() + 3600) * 1e6))
+        yield "dref restore --replace, all expiring", [*dref, "restore", str(ours), "--replace"]
     if kind == "redis":
         call = f"from benchmarks.backends import backups; backups.%s({servers.redis!r}, {theirs!r})"
         yield "redis-py: SCAN and DUMP", [sys.executable, "-c", call % "dump_keys"]
@@ -88,16 +95,15 @@ def commands(servers: harness.Servers, kind: str, count: int, folder: Path) -> I
         connection.cursor().execute("TRUNCATE dref_entry")
 
 
-def write_backup(path: Path, count: int) -> None:
+def write_backup(path: Path, count: int, deadline: int | None = None) -> None:
     from dref_django.backups.file import BackupEntry, BackupWriter, Footer, Header
 
     with path.open("wb") as file:
         writer = BackupWriter(file)
         writer.write(Header(1, "default", "msgpack", True, []))
         for number in range(count):
-            writer.write(
-                BackupEntry(f"blog.post.{number:08}.value", number if number % 2 else b"\xd9\x62%098d" % number, None)
-            )
+            data = number if number % 2 else b"\xd9\x62%098d" % number
+            writer.write(BackupEntry(f"blog.post.{number:08}.value", data, deadline))
         writer.finish(Footer(count, 1))
 
 

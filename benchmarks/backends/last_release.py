@@ -38,7 +38,7 @@ PAUSE: Final = 0.02
 """Seconds between calls. On PostgreSQL, faster writes leave their NOTIFY to a thread, whose work overlaps the marks."""
 CALLS: Final = ("increment", "lock", "async increment", "async lock")
 PAGES: Final = (
-    "page of whole_requests",
+    "page that counts its visit",
     "page with the only counter",
     "page with 1 of 3 counters",
     "page with 3 of 3 counters",

@@ -44,7 +44,7 @@ def pages(times: int) -> dict[str, Callable[[], object]]:
         flag.set(True)
         flag.peek()  # starts the listener
     return {
-        "page of whole_requests": page("Counted", ONE, count_visit, b"News [True, True]", times),
+        "page that counts its visit": page("Counted", ONE, count_visit, b"News [True, True]", times),
         "page with the only counter": page("Single", ONE, show_first, b"7", times),
         "page with 1 of 3 counters": page("Partly", THREE, show_first, b"7", times),
         "page with 3 of 3 counters": page("Whole", THREE, show_all, b"7 7 7", times),

@@ -1,6 +1,13 @@
-"""What does it cost to create, iterate, show, serialize, dump and delete many rows, beside columns?"""
+"""What does it cost to create, iterate, show, serialize, dump and delete many rows, beside columns?
 
+Each backend is the default one of a process of its own, because a tag on another alias also signs a ticket.
+"""
+
+import gc
 import io
+import json
+import subprocess
+import sys
 from collections.abc import Callable
 from functools import partial
 from statistics import median
@@ -8,7 +15,7 @@ from typing import Any, Final
 
 from benchmarks import harness
 
-SIZES: Final = (150, 1500)
+ROWS: Final = 1500
 BACKENDS: Final = ("redis", "postgres")
 FIELDS: Final = ("views", "likes", "shares")
 TAGS: Final = "{% load dref %}{% for row in rows %}{% dref row.views %} {% dref row.likes %}\n{% endfor %}"
@@ -16,85 +23,115 @@ PLAIN: Final = "{% for row in rows %}<span>{{ row.views }}</span> <span>{{ row.l
 ROUNDS: Final = 5
 
 
-def new_model(using: str | None) -> Any:
-    """Returns a model with a table. Its three values are ref fields on the backend `using`, or else columns."""
+def new_model(name: str, **fields: object) -> Any:
+    """Returns a model with a table."""
     from django.db import connection, models
 
-    from dref_django.fields import DRefCounterField
-
-    attributes: dict[str, Any] = {
-        "__module__": __name__,
-        "Meta": type("Meta", (), {"app_label": "auth"}),  # `dumpdata` needs an installed app
-        "title": models.CharField(max_length=200),
-    }
-    for name in FIELDS:
-        attributes[name] = models.BigIntegerField(default=0) if using is None else DRefCounterField(using=using)
-    model = type(f"With{(using or 'columns').title()}", (models.Model,), attributes)
+    meta = type("Meta", (), {"app_label": "auth"})  # `dumpdata` needs an installed app
+    model = type(name, (models.Model,), {"__module__": __name__, "Meta": meta, **fields})
     with connection.schema_editor() as editor:
         editor.create_model(model)
     return model
 
 
-def create(model: Any, size: int) -> None:
-    rows = [model(title=f"Article {number}", **dict.fromkeys(FIELDS, number + 1)) for number in range(size)]
-    model.objects.bulk_create(rows)
+class Articles:
+    """A table of articles that belong to a blog. Their three values are ref fields, or else columns."""
+
+    def __init__(self, *, has_refs: bool) -> None:
+        from django.db import models
+
+        from dref_django.fields import DRefCounterField
+
+        kind = "Refs" if has_refs else "Columns"
+        counter: Any = DRefCounterField if has_refs else models.BigIntegerField
+        self._has_refs = has_refs
+        self._blogs = new_model(f"BlogWith{kind}")
+        self._model = new_model(
+            f"ArticleWith{kind}",
+            title=models.CharField(max_length=200),
+            blog=models.ForeignKey(self._blogs, models.DB_CASCADE),
+            **{name: counter(default=0) for name in FIELDS},
+        )
+
+    def turn(self, servers: harness.Servers) -> dict[str, float]:
+        """Creates rows, reads them in each way, and deletes them. Returns the processor time of each step per row."""
+
+        def seconds(work: Callable[[], object]) -> float:
+            def counted() -> int:
+                work()
+                return ROWS
+
+            gc.collect()  # or a full collection would land on an arbitrary step
+            return harness.cost(counted, servers).processor
+
+        rows = self._model.objects
+        blog = self._blogs.objects.create()
+        costs = {"bulk_create(), no value assigned": seconds(partial(self._create, blog, ()))}
+        rows.all().delete()
+        costs["bulk_create(), three values assigned"] = seconds(partial(self._create, blog, FIELDS))
+        costs |= {name: seconds(read) for name, read in self._readers().items()}
+        costs["a queryset's delete()"] = seconds(rows.all().delete)
+        self._create(blog, FIELDS)
+        costs["the parent's delete(), DB_CASCADE"] = seconds(blog.delete)
+        return costs
+
+    def _create(self, blog: Any, assigned: tuple[str, ...]) -> None:
+        self._model.objects.bulk_create(
+            self._model(title=f"Article {number}", blog_id=blog.pk, **dict.fromkeys(assigned, number + 1))
+            for number in range(ROWS)
+        )
+
+    def _readers(self) -> dict[str, Callable[[], object]]:
+        """Returns the ways to read all rows."""
+        from django.core.management import call_command
+        from django.template import Engine, RequestContext
+        from django.test import RequestFactory
+        from rest_framework.serializers import ModelSerializer
+
+        rows = self._model.objects
+        engine = Engine(libraries={"dref": "dref_django.templatetags.dref"})
+        request = RequestFactory().get("/articles/")  # without one, tags issue no watch tokens
+        meta = type("Meta", (), {"model": self._model, "fields": ["id", "title", *FIELDS]})
+        serializer = type("Serializer", (ModelSerializer,), {"Meta": meta})
+
+        def page(source: str) -> Callable[[], object]:
+            return partial(engine.from_string(source).render, RequestContext(request, {"rows": rows.all()}))
+
+        def iterate() -> int:
+            if self._has_refs:
+                return sum(row.views.loaded for row in rows.iterator())
+            return sum(row.views for row in rows.iterator())
+
+        return {
+            "iterator(), one field": iterate,
+            "two variables per row": page(PLAIN),
+            "two live tags per row": page(TAGS if self._has_refs else PLAIN),
+            "a serializer's list": lambda: serializer(rows.all(), many=True).data,
+            "dumpdata": lambda: call_command("dumpdata", self._model._meta.label, stdout=io.StringIO()),
+        }
 
 
-def delete(model: Any) -> None:
-    model.objects.all().delete()
-
-
-def readers(model: Any, *, has_refs: bool) -> dict[str, Callable[[], object]]:
-    """Returns the ways to read all rows of the model."""
-    from django.core.management import call_command
-    from django.template import Context, Engine
-    from rest_framework.serializers import ModelSerializer
-
-    page = Engine(libraries={"dref": "dref_django.templatetags.dref"}).from_string(TAGS if has_refs else PLAIN)
-    meta = type("Meta", (), {"model": model, "fields": ["id", "title", *FIELDS]})
-    serializer = type("Serializer", (ModelSerializer,), {"Meta": meta})
-
-    def iterate() -> int:
-        if has_refs:
-            return sum(row.views.loaded for row in model.objects.iterator())
-        return sum(row.views for row in model.objects.iterator())
-
-    return {
-        "iterator(), one field": iterate,
-        "two tags per row": lambda: page.render(Context({"rows": model.objects.all()})),
-        "a serializer's list": lambda: serializer(model.objects.all(), many=True).data,
-        "dumpdata": lambda: call_command("dumpdata", model._meta.label, stdout=io.StringIO()),
+def measure(backend: str) -> dict[str, list[float]]:
+    """Returns the median cost of each step: with columns, and with ref fields on `backend`."""
+    servers = harness.set_up(default=backend)
+    contenders = {
+        "columns": partial(Articles(has_refs=False).turn, servers),
+        "ref fields": partial(Articles(has_refs=True).turn, servers),
     }
-
-
-def turn(model: Any, size: int, servers: harness.Servers, *, has_refs: bool) -> dict[str, harness.Cost]:
-    """Creates the rows, reads them in each way, and deletes them. Returns the cost of each step per row."""
-
-    def counted(work: Callable[[], object]) -> int:
-        work()
-        return size
-
-    steps: dict[str, Callable[[], object]] = {
-        "bulk_create()": partial(create, model, size),
-        **readers(model, has_refs=has_refs),
-        "a queryset's delete()": partial(delete, model),
-    }
-    return {name: harness.cost(partial(counted, work), servers) for name, work in steps.items()}
+    harness.in_turns(contenders, 1)  # opens connections and fills caches
+    turns = harness.in_turns(contenders, ROUNDS)
+    return {step: [median(each[step] for each in own) for own in turns.values()] for step in turns["columns"][0]}
 
 
 def main() -> None:
-    servers = harness.set_up()
-    models = {using: new_model(using) for using in (None, *BACKENDS)}
-    for size in SIZES:
-        contenders = {
-            using or "columns": partial(turn, model, size, servers, has_refs=using is not None)
-            for using, model in models.items()
-        }
-        harness.in_turns(contenders, 1)  # opens connections and fills caches
-        turns = harness.in_turns(contenders, ROUNDS)
-        rows = []
-        for step in turns["columns"][0]:
-            costs = {name: median(each[step].processor for each in own) for name, own in turns.items()}
-            cells = [f"{costs[using] * 1e6:,.0f} ({costs['columns'] / costs[using]:.3f})" for using in BACKENDS]
-            rows.append((step, f"{costs['columns'] * 1e6:,.1f}", *cells))
-        harness.table((f"{size:,} rows: µs of processor per row, with servers (ratio)", "columns", *BACKENDS), rows)
+    cells: dict[str, list[str]] = {}
+    for backend in BACKENDS:
+        printed = subprocess.check_output([sys.executable, "-m", __name__, backend], cwd=harness.ROOT)
+        for step, (columns, refs) in json.loads(printed).items():
+            cells.setdefault(step, []).append(f"{refs * 1e6:,.0f} beside {columns * 1e6:,.1f} ({columns / refs:.3f})")
+    head = f"{ROWS:,} rows: µs of processor per row, with servers, beside columns (ratio)"
+    harness.table((head, *BACKENDS), [(step, *own) for step, own in cells.items()])
+
+
+if __name__ == "__main__":
+    print(json.dumps(measure(sys.argv[1])))

@@ -1,7 +1,7 @@
 """What the benchmarks share: real servers, a configured Django, fair comparisons, and tables."""
 
-from .measuring import COSTS, Cost, call_costs, compare, cost, costs, function_calls, in_turns, rates, together
-from .processes import ROOT, family_time, processor_time, resident, start
+from .measuring import COSTS, Cost, call_costs, compare, cost, costs, function_calls, in_turns, rates
+from .processes import ROOT, family_time, resident, start
 from .servers import Servers, configure, set_up
 from .tables import percentiles, table
 
@@ -19,11 +19,9 @@ __all__ = [
     "function_calls",
     "in_turns",
     "percentiles",
-    "processor_time",
     "rates",
     "resident",
     "set_up",
     "start",
     "table",
-    "together",
 ]

@@ -24,15 +24,6 @@ def start(module: str, *arguments: str) -> subprocess.Popen[str]:
     )
 
 
-def processor_time(pids: Sequence[int]) -> float:
-    """Seconds for which the main threads of these processes have run, by Linux's exact count."""
-    total = 0
-    for pid in pids:
-        with suppress(FileNotFoundError, ProcessLookupError):  # a helper of the server has ended
-            total += int(Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()[0])
-    return total / 1e9
-
-
 def family_time(pids: Sequence[int]) -> float:
     """Seconds of processor time of these processes with all their threads and children, ended ones included."""
     total = 0.0

@@ -19,12 +19,16 @@ class Servers:
 
 
 def set_up(
-    *apps: str, round_trip: float = 0, log: Path | None = None, backends: Mapping[str, object] | None = None
+    *apps: str,
+    round_trip: float = 0,
+    log: Path | None = None,
+    backends: Mapping[str, object] | None = None,
+    default: str = "",
 ) -> Servers:
     """Starts Redis (without persistence) and PostgreSQL, configures Django with a backend alias for each, migrates.
 
     With `round_trip` (seconds), all connections go through a proxy that adds this delay, and that lists their
-    messages in the file `log`. `backends` are further aliases.
+    messages in the file `log`. `backends` are further aliases. With `default`, that alias is renamed "default".
     """
     from django.core.management import call_command
 
@@ -37,16 +41,26 @@ def set_up(
     servers = Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
     if round_trip:
         servers = delayed(servers, round_trip, log)
-    configure(servers, *apps, backends=backends)
+    configure(servers, *apps, backends=backends, default=default)
     call_command("migrate", verbosity=0)
     return servers
 
 
-def configure(servers: Servers, *apps: str, backends: Mapping[str, object] | None = None, **more: object) -> None:
+def configure(
+    servers: Servers, *apps: str, backends: Mapping[str, object] | None = None, default: str = "", **more: object
+) -> None:
     import django
     from django.conf import settings
 
     url = urlparse(servers.postgres)
+    aliases = {
+        "default": "memory",
+        "redis": {"BACKEND": "redis", "OPTIONS": {"URL": servers.redis}},
+        "postgres": "postgres",
+        **(backends or {}),
+    }
+    if default:
+        aliases["default"] = aliases.pop(default)
     settings.configure(
         SECRET_KEY="benchmarks",
         USE_TZ=True,
@@ -64,12 +78,7 @@ def configure(servers: Servers, *apps: str, backends: Mapping[str, object] | Non
                 "USER": url.username or "postgres",
             }
         },
-        DREF_BACKENDS={
-            "default": "memory",
-            "redis": {"BACKEND": "redis", "OPTIONS": {"URL": servers.redis}},
-            "postgres": "postgres",
-            **(backends or {}),
-        },
+        DREF_BACKENDS=aliases,
     )
     for name, value in more.items():
         setattr(settings, name, value)

@@ -1,15 +1,15 @@
 """How many open pages does a core serve by polling, beside an htmx view that polls and beside the websocket?
 
-Signed-in pages show one column of 5 or 500 rows. The rows are in PostgreSQL and the counter is in Redis. "idle" has no
-commits, and "busy" changes a shown row once a second. The "realistic" middleware makes four queries per request.
+Signed-in pages show one column of 5 or 500 rows. The rows are in PostgreSQL and the counter is in Redis. A shown row
+changes once a second. The middleware makes four queries per request.
 
-Each phase lasts a minute, so it includes one recheck of permissions and the periodic reads of all rows. Both kinds of
-polling ask every 2 s, although our idle pages would slow down to 5 s. Pages per core are computed from the
+The run lasts a minute, so it includes one recheck of permissions and the periodic reads of all rows. Both kinds of
+polling ask every 2 s. Pages per core are computed from the
 processor time of the web server's process: gunicorn for polling, uvicorn for the websocket. The time of PostgreSQL and
 Redis is not included. Queries are SELECT statements. The figures of the websocket are lower bounds, because only 50
-pages share the fixed costs of its process; the benchmark `columns` has thousands.
+pages share the fixed costs of its process.
 
-`python -m benchmarks.live.polling 4` is a quick trial with phases of 4 s.
+`python -m benchmarks.live.polling 4` is a quick trial of 4 s.
 """
 
 import html
@@ -30,38 +30,23 @@ from benchmarks.live import polling_site
 
 SIZES: Final = (5, 500)
 INTERVAL: Final = 2
-HEAD: Final = (
-    "middleware",
-    "values",
-    "table",
-    "way",
-    "pages per core (computed)",
-    "ratio",
-    "queries per page and minute",
-)
+HEAD: Final = ("values", "way", "pages per core (computed)", "ratio", "queries per page and minute")
 
 
 class Site:
     """One server process, which serves only one kind of page, so that all its processor time is theirs."""
 
-    def __init__(
-        self,
-        server: str,
-        middleware: str,
-        servers: harness.Servers,
-        stack: ExitStack,
-        module: str = polling_site.__name__,
-    ) -> None:
+    def __init__(self, server: str, servers: harness.Servers, stack: ExitStack) -> None:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.port = listener.getsockname()[1]
         number = listener.fileno()
-        factory = f"{module}:application"
+        factory = f"{polling_site.__name__}:application"
         arguments = {
             "gunicorn": ["--bind", f"fd://{number}", "--no-control-socket", f"{factory}()"],
             "uvicorn": ["--fd", str(number), "--lifespan", "off", "--factory", factory],
         }
         command = [sys.executable, "-m", server, "--log-level", "error", *arguments[server]]
-        environment = {**os.environ, polling_site.VARIABLE: f"{server} {middleware} {servers.redis} {servers.postgres}"}
+        environment = {**os.environ, polling_site.VARIABLE: f"{server} {servers.redis} {servers.postgres}"}
         process = stack.enter_context(subprocess.Popen(command, pass_fds=[number], env=environment))
         stack.callback(process.terminate)
 
@@ -148,27 +133,26 @@ class SocketPage(HtmxPage):
                     self.shown = text
 
 
-def run(pages: Sequence[HtmxPage], seconds: int, *, is_busy: bool) -> float:
+def run(pages: Sequence[HtmxPage], seconds: int) -> float:
     """Lets each page update once per interval. Returns the seconds that have passed."""
     from django.contrib.auth.models import Group
 
     shown = [page.shown for page in pages]
     began = time.monotonic()
     for second in range(seconds):
-        if is_busy:
-            Group.objects.filter(pk=1).update(name=str(time.time()))
+        Group.objects.filter(pk=1).update(name=str(time.time()))
         for page in pages[second % INTERVAL :: INTERVAL]:
             page.update()
         time.sleep(max(began + second + 1 - time.monotonic(), 0))
-    assert not is_busy or all(page.shown != before for page, before in zip(pages, shown, strict=True))
+    assert all(page.shown != before for page, before in zip(pages, shown, strict=True))
     return time.monotonic() - began
 
 
-def measure(servers: harness.Servers, middleware: str, seconds: int) -> list[Sequence[str]]:
+def measure(servers: harness.Servers, seconds: int) -> list[Sequence[str]]:
     rows: list[Sequence[str]] = []
     with ExitStack() as stack:
         cases = [(size, kind) for size in SIZES for kind in (HtmxPage, PollingPage, SocketPage)]
-        sites = [Site(kind.server, middleware, servers, stack) for _, kind in cases]
+        sites = [Site(kind.server, servers, stack) for _, kind in cases]
         pages: list[HtmxPage] = []
         for (size, kind), site in zip(cases, sites, strict=True):
             count = min(kind.count, seconds)  # a quick trial has fewer pages
@@ -177,21 +161,20 @@ def measure(servers: harness.Servers, middleware: str, seconds: int) -> list[Seq
                 for page in pages:
                     if isinstance(page, SocketPage):
                         page.update()  # answers pings
-        run(pages, 2 * INTERVAL, is_busy=False)
-        for table in ("idle", "busy"):
-            before = [site.cost() for site in sites]
-            if run(pages, seconds, is_busy=table == "busy") > seconds + INTERVAL:
-                print("The machine is too busy to keep the pace, so periodic work counts too often.", file=sys.stderr)
-            htmx = 0.0
-            for (size, kind), site, start in zip(cases, sites, before, strict=True):
-                end = site.cost()
-                page_seconds = seconds * sum(page.site is site for page in pages)
-                per_core = page_seconds / (end["seconds"] - start["seconds"])
-                queries = 60 * (end["queries"] - start["queries"]) / page_seconds
-                if kind is HtmxPage:
-                    htmx = per_core
-                figures = f"{per_core:,.0f}", f"{per_core / htmx:.2f}", f"{queries:.1f}"
-                rows.append((middleware, str(size), table, kind.way, *figures))
+        run(pages, 2 * INTERVAL)
+        before = [site.cost() for site in sites]
+        if run(pages, seconds) > seconds + INTERVAL:
+            print("The machine is too busy to keep the pace, so periodic work counts too often.", file=sys.stderr)
+        htmx = 0.0
+        for (size, kind), site, start in zip(cases, sites, before, strict=True):
+            end = site.cost()
+            page_seconds = seconds * sum(page.site is site for page in pages)
+            per_core = page_seconds / (end["seconds"] - start["seconds"])
+            queries = 60 * (end["queries"] - start["queries"]) / page_seconds
+            if kind is HtmxPage:
+                htmx = per_core
+            figures = f"{per_core:,.0f}", f"{per_core / htmx:.2f}", f"{queries:.1f}"
+            rows.append((str(size), kind.way, *figures))
     return rows
 
 
@@ -204,7 +187,7 @@ def main(seconds: int = 60) -> None:
     track(Group, using="redis")
     User.objects.create(username="ann")
     Group.objects.bulk_create(Group(pk=number, name=f"row {number}") for number in range(1, max(SIZES) + 1))
-    harness.table(HEAD, [row for middleware in polling_site.STACKS for row in measure(servers, middleware, seconds)])
+    harness.table(HEAD, measure(servers, seconds))
 
 
 if __name__ == "__main__":

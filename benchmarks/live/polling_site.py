@@ -6,26 +6,15 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from benchmarks import harness
+from benchmarks.whole_site import startup_site
 
 VARIABLE: Final = "DREF_BENCHMARK_SITE"
-STARTPROJECT: Final = [
-    "django.middleware.security.SecurityMiddleware",
-    "django.contrib.sessions.middleware.SessionMiddleware",
-    "django.middleware.common.CommonMiddleware",
-    "django.middleware.csrf.CsrfViewMiddleware",
-    "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "django.contrib.messages.middleware.MessageMiddleware",
-    "django.middleware.clickjacking.XFrameOptionsMiddleware",
+MIDDLEWARE: Final = [
+    "django.middleware.gzip.GZipMiddleware",
+    *startup_site.MIDDLEWARE,
+    "django.middleware.locale.LocaleMiddleware",
+    f"{__name__}.load_account",
 ]
-STACKS: Final = {
-    "startproject": STARTPROJECT,
-    "realistic": [
-        "django.middleware.gzip.GZipMiddleware",
-        *STARTPROJECT,
-        "django.middleware.locale.LocaleMiddleware",
-        f"{__name__}.load_account",
-    ],
-}
 TEMPLATES: Final = {
     "live": "{% load dref %}{% for row in rows %}<tr><td>{{ row.pk }}<td>{% dref row.name %}{% endfor %}",
     "htmx": "{% for row in rows %}<tr><td>{{ row.pk }}<td>{{ row.name }}{% endfor %}",
@@ -52,13 +41,13 @@ def application() -> object:
 
     from dref_django.asgi import get_asgi_application
 
-    server, stack, redis, postgres = os.environ[VARIABLE].split()
+    server, redis, postgres = os.environ[VARIABLE].split()
     harness.configure(
         harness.Servers(redis, postgres),
         "django.contrib.sessions",
         ROOT_URLCONF=__name__,
         ALLOWED_HOSTS=["127.0.0.1"],
-        MIDDLEWARE=STACKS[stack],
+        MIDDLEWARE=MIDDLEWARE,
         TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates"}],
         DREF_BACKENDS={"default": redis},
     )

@@ -1,8 +1,8 @@
-"""What does one commit cost a server that has 200 or 10,000 open pages with a block, shared or not?
+"""What does one commit cost a server that has 200 open pages with a block, shared or not?
 
 One uvicorn process serves a table of 20 rows. Each page is a real websocket, and makes the request of `dref-block.js`
 when it hears of the commit. The figure is the server's processor time, from the commit until all pages have their rows.
-`python -m benchmarks.live.shared_blocks 200` measures other numbers of pages.
+`python -m benchmarks.live.shared_blocks 10000` measures other numbers of pages.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from benchmarks import harness
 from benchmarks.live import help_desk_site
 from tests.live.serving import LeanClient, allow_many_files, connect, until
 
-CROWDS: Final = (200, 10_000)
+CROWDS: Final = (200,)
 AT_ONCE: Final = 20
 PATIENCE: Final = 600.0
 

@@ -1,4 +1,4 @@
-"""What do 16 processes, and 16 threads of one, on one hot counter reach, beside F() on one row?"""
+"""What do 16 processes on one hot counter reach, beside F() on one row?"""
 
 import sys
 import time
@@ -8,7 +8,7 @@ from benchmarks import harness
 
 PROCESSES = 16
 SECONDS = 0.5
-ROUNDS = 7
+ROUNDS = 5
 
 
 def main() -> None:
@@ -34,12 +34,6 @@ def main() -> None:
     )
     for worker in workers:
         worker.communicate(timeout=60)
-    increments = {contender: CONTENDERS[contender]() for contender in ("F() on one row", "postgres: Counter")}
-    harness.compare(
-        f"{PROCESSES} threads, one counter",
-        {name: lambda work=work: harness.together([work] * PROCESSES) for name, work in increments.items()},  # type: ignore[misc]
-        rounds=ROUNDS,
-    )
 
 
 def f_expression() -> Callable[[], object]:

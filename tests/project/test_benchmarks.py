@@ -27,10 +27,10 @@ def test_every_section_has_one_benchmark():
 
 
 def test_run_keeps_the_result_that_opens_a_chapter(copy):
-    before, heading, _ = copy.read_text().partition("### Whole requests\n")
+    before, heading, _ = copy.read_text().partition("### Many workers\n")
     assert before.partition("\n## Your site as a whole\n")[2].strip()
 
-    results_page.write(copy, "whole_requests", "How fast is a page?", TABLE)
+    results_page.write(copy, "workers", "How fast is a page?", TABLE)
 
     assert copy.read_text().startswith(f"{before}{heading}\n{TABLE}")
 
@@ -75,7 +75,7 @@ def test_only_sequential_round_trips_count(requests, replies, trips):
 
 
 def test_benchmark_without_a_section_is_refused_before_it_runs():
-    command = [sys.executable, "-m", "benchmarks", "--write", "pause"]
+    command = [sys.executable, "-m", "benchmarks", "--write", "deadlines"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (2, "")
-    assert "no page has a section for pause" in done.stderr
+    assert "no page has a section for deadlines" in done.stderr

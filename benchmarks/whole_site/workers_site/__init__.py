@@ -12,7 +12,7 @@ VARIABLE: Final = "DREF_BENCHMARK_SITE"
 
 class Kind(NamedTuple):
     store: str
-    """Where the counts are: "column", "raft", "redis", "postgres", or "second" for a second database."""
+    """Where the counts are: "column", "raft", "redis" or "postgres"."""
     mirror: bool = False
 
 
@@ -47,9 +47,6 @@ def configure() -> Kind:
         options["INSTALLED_APPS"].append("dref_django")
         backends = {"raft": {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": data_dir}}, "redis": redis}
         options["DREF_BACKENDS"] = {"default": backends.get(kind.store, "postgres")}
-    if kind.store == "second":
-        options["DATABASES"]["counts"] = {**database, "NAME": "counts"}
-        options["DREF_BACKENDS"]["counts"] = {"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "counts"}}
     settings.configure(**options)
     django.setup()
     return kind

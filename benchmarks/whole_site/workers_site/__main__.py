@@ -15,10 +15,6 @@ def fill() -> None:
     from .models import Article
     from .views import FLAGS
 
-    if kind.store == "second":
-        with connection.cursor() as cursor:
-            cursor.execute("CREATE DATABASE counts")
-        call_command("migrate", "dref_django", database="counts", verbosity=0)
     call_command("migrate", verbosity=0)
     with connection.schema_editor() as editor:
         editor.create_model(Article)

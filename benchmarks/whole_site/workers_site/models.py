@@ -12,7 +12,7 @@ if KIND.store == "column":
 else:
     from dref_django.fields import DRefCounterField
 
-    views_field = DRefCounterField(using="counts" if KIND.store == "second" else "default", mirror=KIND.mirror)
+    views_field = DRefCounterField(mirror=KIND.mirror)
 
 
 class Article(models.Model):

@@ -1,1 +1,0 @@
-"""What schedules, series, logs and rate limits cost."""

@@ -1,11 +1,14 @@
 """Makes model instances remember what they have loaded or saved for some columns, through Django's signals."""
 
 import hashlib
+from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
 
 from django.db.models import Model
-from django.db.models.signals import class_prepared, post_init, post_save
+from django.db.models.signals import post_init, post_save
+
+from . import model_signals
 
 _STATE: Final = "dref_stored"
 """The attribute of an instance's `_state` that maps each column's `attname` to its snapshot."""
@@ -19,25 +22,22 @@ def remember(model: type[Model], name: str) -> None:
         return
     _columns[model] = {*_columns.get(model, ()), name}  # a tag may call this while other threads read the old set
     _fields.cache_clear()
-    class_prepared.connect(_connect)
-    _connect(model)
+    model_signals.connect(post_init, _take_snapshots, model)
+    model_signals.connect(post_save, _take_snapshots, model)
+
+
+def of(row: Model) -> Mapping[str, Any]:
+    """Returns what an instance has loaded or saved, by `attname`. A dict or list is there only as a digest."""
+    return getattr(row._state, _STATE, {})
 
 
 def is_unchanged(row: Model, attname: str) -> bool:
     """Whether the instance has the value that it has loaded or saved. `refresh_from_db()` counts as a change."""
-    stored = getattr(row._state, _STATE, {})
+    stored = of(row)
     if attname not in stored:
         return False
     now = _snapshot(getattr(row, attname))
     return stored[attname] is now or (stored[attname] == now) is True  # an array compares its items
-
-
-def _connect(sender: type[Model], **_: object) -> None:
-    if issubclass(sender, tuple(_columns)):
-        post_init.connect(_take_snapshots, sender)
-        post_save.connect(_take_snapshots, sender)
-        for child in sender.__subclasses__():
-            _connect(child)
 
 
 @cache

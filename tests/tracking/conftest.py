@@ -1,6 +1,6 @@
 import pytest
 
-from dref_django.tracking import announcer, statements
+from dref_django.tracking import announcer, parents, statements
 from tests.support.patience import PATIENCE
 
 
@@ -8,6 +8,7 @@ from tests.support.patience import PATIENCE
 def own_tracking(monkeypatch):
     """What a test tracks is forgotten after it. On a busy machine, too, `save()` waits for the backend."""
     monkeypatch.setattr(statements, "_tracked", {})
+    monkeypatch.setattr(parents, "listed", {})
     monkeypatch.setattr(announcer, "LONGEST_WAIT", PATIENCE)
     statements._counters_of.cache_clear()
     yield

@@ -85,3 +85,21 @@ def test_bid_refreshes_only_the_page_of_its_lot(chrome, site):
         site.get("clear")  # it names no lot
         first.wait_for_text("p", "")
         second.wait_for_text("p", "")
+
+
+@pytest.mark.parametrize("site", ["uvicorn"], indirect=True)
+def test_new_page_does_not_refresh_for_earlier_bids_on_other_lots(chrome, site):
+    with chrome.page() as early, chrome.page() as late:
+        early.open(site.url + "2/")
+        early.wait_for_text("dref-status", "live")
+        site.get("1/")  # the server now knows the version of that lot
+        site.get("2/bid/5")
+        early.wait_for_text("p", "5;")
+
+        late.call("Page.addScriptToEvaluateOnNewDocument", source=COUNT_REFRESHES)
+        late.open(site.url + "1/")
+        late.wait_for_text("dref-status", "live")
+        for amount, shown in ((6, "5;6;"), (7, "5;6;7;")):
+            site.get(f"2/bid/{amount}")
+            early.wait_for_text("p", shown)
+        assert late.evaluate("refreshes") == 0

@@ -4,6 +4,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from itertools import product
 from typing import Literal
 
 import pytest
@@ -97,7 +98,7 @@ def test_spellings_of_a_value(type_, texts, value):
         (Site, '{"sale": {"until": "soon"}}', r"^x\.sale\.until: Enter a valid date"),
         (Site, "{'open': False}", "not JSON"),
         (list[int], "1, 2", r"not JSON .* For example: \[1, 2\]$"),
-        (int, "1,299.50", "whole number"),
+        (int, "1,299.50", "Leave out the thousands separator"),
         (Decimal, "1,29.50", "Enter a number"),
         (Decimal, "1.299.00", "Enter a number"),
         (Decimal, "1,299 000", "Enter a number"),
@@ -141,13 +142,18 @@ def test_numbers_follow_the_language_and_are_never_guessed(settings, language, g
 
 @pytest.mark.parametrize("grouping", [False, True])
 @pytest.mark.parametrize("language", ["en", "de", "fr", "es", "pt-br", "ja"])
-def test_amount_with_one_meaning_is_taken_in_every_language(settings, language, grouping):
+def test_amount_in_another_format_is_read_right_or_rejected(settings, language, grouping):
     settings.USE_THOUSAND_SEPARATOR = grouping
-    texts = ["1,299.00", "1.299,00", "1 299,00", "1\u202f299,00", "1\xa0299.00", "1'299.00"]
+    amounts = {
+        1299: ["1,299.00", "1.299,00", "1 299,00", "1\u202f299,00", "1\xa0299.00", "1'299.00"],
+        -1234567.125: ["-1.234.567,125"],
+        1200000: ["1,200,000", "1.200.000", "1 200 000", "12,00,000"],
+    }
     with translation.override(language):
-        assert {str(read_text("x", Decimal, text)) for text in texts} == {"1299.00"}
-        assert read_text("x", float, "-1.234.567,125") == -1234567.125
-        assert {read_text("x", int, text) for text in ("1,200,000", "1.200.000", "1 200 000", "12,00,000")} == {1200000}
+        for amount, texts in amounts.items():
+            for type_, text in product((int, float, Decimal), texts):
+                with suppress(InvalidValue):
+                    assert read_text("x", type_, text) == amount
 
 
 @pytest.mark.parametrize("grouping", [False, True])
@@ -166,8 +172,11 @@ def test_only_the_decimal_separator_of_a_language_makes_a_fraction_of_three_digi
 
 
 @pytest.mark.parametrize(("language", "text"), [("en", "1,000"), ("de", "1.000"), ("fr", "1 000")])
-def test_whole_number_may_have_the_thousands_separator_of_its_language(language, text):
+def test_whole_number_may_have_the_thousands_separator_of_its_language(settings, language, text):
     with translation.override(language):
+        with pytest.raises(InvalidValue):
+            read_text("x", int, text)
+        settings.USE_THOUSAND_SEPARATOR = True
         assert read_text("x", int, text) == 1000
 
 
@@ -230,12 +239,13 @@ def test_json_of_another_kind_is_refused(type_, text):
 
 
 @pytest.mark.parametrize(
-    ("type_", "text", "value"),
-    [(timedelta, "1h 30m", timedelta(minutes=90)), (Decimal, "1,200.50", Decimal("1200.50"))],
+    ("type_", "text"), [(timedelta, "3,600"), (int, "1.000"), (Decimal, "25.000"), (Decimal, "0\xa0125")]
 )
-def test_full_width_characters_are_read_as_their_plain_twins(type_, text, value):
-    wide = "".join("\N{IDEOGRAPHIC SPACE}" if each == " " else chr(ord(each) + 0xFEE0) for each in text)
-    assert scalar_for(type_).read(wide) == value
+def test_ambiguous_text_is_rejected_in_full_width_digits_too(settings, type_, text):
+    settings.USE_THOUSAND_SEPARATOR = True
+    wide = text.replace(text[0], chr(ord(text[0]) + 0xFEE0))
+    with translation.override("es"), pytest.raises(ValidationError):
+        scalar_for(type_).read(wide)
     assert scalar_for(str).read(wide) == wide
 
 

@@ -149,14 +149,15 @@ class TestAdd:
 
     @pytest.mark.parametrize(
         ("language", "text", "amount"),
-        [("en", "1,200", 1200), ("de", "1.200", 1200), ("en", "1 200", 1200), ("en", "-1,200", -1200), ("en", "+7", 7)],
+        [("en", "1,200", 1200), ("de", "1.200", 1200), ("fr", "1 200", 1200), ("en", "-1,200", -1200), ("en", "+7", 7)],
     )
-    def test_reads_numbers_as_set_does(self, language, text, amount):
+    def test_reads_numbers_as_set_does(self, settings, language, text, amount):
+        settings.USE_THOUSAND_SEPARATOR = True
         with translation.override(language):
             assert dref("set", "--", "app.declared.seats", text).code == 0
             assert dref("add", "--", "app.declared.seats", text).out == f"{2 * amount}\n"
 
-    @pytest.mark.parametrize("text", ["1.5", "1,2", "many", "null", "true"])
+    @pytest.mark.parametrize("text", ["1.5", "1,2", "1,200", "1 200", "many", "null", "true"])
     def test_rejects_other_than_whole_numbers(self, text):
         assert f"argument amount: {text!r}" in dref("add", "app.declared.seats", text).err
         assert dref("get", "app.declared.seats").out == "7\n"

@@ -93,12 +93,12 @@ def test_lua_scripts_are_the_same_in_a_clone_with_crlf(tmp_path, monkeypatch):
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize(("encoding", "printed"), [("cp1252", b"caf\\u00e9"), ("UTF8", "café".encode())])
-def test_json_is_valid_utf8_in_a_code_page(encoding, printed):
+@pytest.mark.parametrize("encoding", ["cp1252", "UTF8"])
+def test_json_is_valid_utf8_in_a_code_page(encoding):
     DRef("windows.drink", default="").set("café")
     with io.TextIOWrapper(io.BytesIO(), encoding=encoding, write_through=True) as pipe:
         call_command("dref", "get", "windows.drink", "--json", stdout=pipe)
-        assert printed in pipe.buffer.getvalue()
+        assert "café".encode() in pipe.buffer.getvalue()
         assert json.loads(pipe.buffer.getvalue())["value"] == "café"
 
 

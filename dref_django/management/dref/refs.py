@@ -208,9 +208,7 @@ class AddCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_ref(parser)
         add_new(parser)
-        parser.add_argument(
-            "amount", type=whole_number, nargs="?", default=1, help="default: %(default)s; write -- before -1,200"
-        )
+        parser.add_argument("amount", type=whole_number, nargs="?", default=1, help="default: %(default)s")
 
     def handle(self, *args: Any, **options: Any) -> None:
         name = confirmed_name(options, self.stderr)

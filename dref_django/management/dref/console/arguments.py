@@ -125,7 +125,7 @@ def duration_from(least: float) -> Callable[[str], float]:
 
 
 def whole_number(text: str) -> int:
-    """An argparse `type=` that parses an integer as `dref set` does, so also "1,200"."""
+    """An argparse `type=` that parses an integer as `dref set` does."""
     with suppress(ValueError):
         return int(text)  # `dref set` rejects some of its spellings, such as "1_000"
     try:

@@ -6,7 +6,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from copy import copy
 from typing import Any, Final
 
@@ -61,10 +61,12 @@ def printable_style(style: Style) -> Style:
 
 
 class Output(OutputWrapper):
-    """A subcommand's `stdout` or `stderr`. It escapes control characters, and notes when it last showed output."""
+    """A subcommand's `stdout` or `stderr`. It writes UTF-8, escapes controls, and notes its last output."""
 
     def __init__(self, out: OutputWrapper) -> None:
         super().__init__(out)  # type: ignore[arg-type]
+        with suppress(AttributeError, OSError):  # not a file, or one that was read from
+            out.reconfigure(encoding="utf-8", errors="backslashreplace")
         self._wrapped = out
         self._is_terminal = out.isatty()
         self.shown_at = time.monotonic()
@@ -76,18 +78,10 @@ class Output(OutputWrapper):
     def write(self, msg: str = "", style_func: Any = None, ending: str | None = None) -> None:  # type: ignore[override]
         text: str = printable(msg) if style_func is None else style_func(printable(msg))
         self.is_busy = True
-        self._wrapped.write(self._encodable(text), style_func and str, ending)
+        self._wrapped.write(text, style_func and str, ending)
         self.is_busy = ending == "" and not msg.endswith("\n")
         if self._is_terminal:
             self.shown_at = time.monotonic()
-
-    def _encodable(self, text: str) -> str:
-        encoding = getattr(self._wrapped, "encoding", None) or "utf-8"
-        try:
-            text.encode(encoding)
-        except UnicodeEncodeError:
-            return re.sub(r"[^\x00-\x7f]", _escape, text)
-        return text
 
 
 def show_count(stderr: OutputWrapper, done: Callable[[], str]) -> None:

@@ -1,9 +1,8 @@
 """Decides which entries a backup or a copy includes, and reads and writes them in bulk."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import groupby
 from typing import Any, Final, cast
 
 from dref_django.backends import Backend
@@ -11,13 +10,14 @@ from dref_django.backends.contents import MARKERS, Contents, all_rows
 from dref_django.backends.flows import pages
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity import damage
-from dref_django.core.commands import ABSENT, Add, Data, Delete, Read, Row, Scan, Status, Write, in_batches
+from dref_django.core.commands import ABSENT, Add, Data, Read, Row, Scan, Status, Write
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
 from dref_django.core.reserved import FIELDS, GroupKind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.logs import backup
 from dref_django.logs.pages import LogPage, log_of, open_name
 from dref_django.logs.restore import is_record_of_move
+from dref_django.refs import bulk
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
 from dref_django.schedules import states, wakeups
@@ -26,8 +26,6 @@ from dref_django.series.copy import is_copied_page
 type Progress = Callable[[str, int], None]
 """A callback that gets what is being done (such as "saved") and the number of entries so far. It is called often."""
 
-BATCH: Final = 250
-"""Maximum changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
 _OWNERS: Final = grouped("owner/", FIELDS)
 """The prefix of the entries that record which database owns this store's ref field values."""
 RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
@@ -102,18 +100,8 @@ def _with_whole_logs(execute: backup.Execute, rows: Iterator[Row]) -> Iterator[R
         yield from together if log is None else backup.whole(execute, log, together)
 
 
-def batches[C: Add | Delete | Write](backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:
-    """Splits changes of different names into batches that are small enough, and within one Redis Cluster slot."""
-    for _, together in groupby(commands, lambda command: backend.slot(command.name)):
-        yield from in_batches(together, BATCH, _size)
-
-
-def _size(command: Add | Delete | Write) -> int:
-    return len(command.data) if isinstance(command, Write) and isinstance(command.data, bytes) else 0
-
-
-def apply[C: Add | Delete | Write](backend: Backend, batch: list[C]) -> None:
-    for command, reply in zip(batch, backend.execute(batch), strict=True):
+def apply(backend: Backend, batch: Sequence[bulk.Change]) -> None:
+    for command, reply in zip(batch, bulk.apply(backend, batch), strict=True):
         if reply.status not in (Status.APPLIED, Status.ABORTED):
             raise DRefError(f"{backend.params.setting} refused to change {command.name!r} ({reply.status.name}).")
 
@@ -130,9 +118,9 @@ def copy_owners(source: Backend, target: Backend) -> None:
     """Tells the target which database the values of ref fields belong to, unless it has an owner of its own."""
     for page in pages(source, Scan(_OWNERS, values=True)):
         for row in page:
-            target.execute([Write(row.name, cast("Data", row.data), ABSENT, op=new_idempotency_key())])
+            bulk.apply(target, [Write(row.name, cast("Data", row.data), ABSENT, op=new_idempotency_key())])
 
 
 def wake_schedulers(backend: Backend) -> None:
     """Makes running schedulers read the states of their schedules again."""
-    backend.execute([Add(_INTERVENTIONS, 1, op=new_idempotency_key())])
+    bulk.apply(backend, [Add(_INTERVENTIONS, 1, op=new_idempotency_key())])

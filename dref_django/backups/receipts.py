@@ -15,8 +15,9 @@ from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity import store_id
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Reply, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
+from dref_django.refs import bulk
 
-from .entries import RECEIPT_SUFFIX, TransferRefused, apply, batches, is_of_move
+from .entries import RECEIPT_SUFFIX, TransferRefused, apply, is_of_move
 
 
 class Copied(NamedTuple):
@@ -59,7 +60,7 @@ class Receipts:
     def begin(self, *, overwrite: bool) -> None:
         forget(self._target)
         move = {"id": secrets.token_hex(8), "source": self._source_state(), "overwrites": overwrite}
-        self._target.execute([Write(MOVE, json.dumps(move).encode(), ABSENT, op=new_idempotency_key())])
+        bulk.apply(self._target, [Write(MOVE, json.dumps(move).encode(), ABSENT, op=new_idempotency_key())])
 
     def load(self) -> None:
         self.check()
@@ -95,7 +96,7 @@ class Receipts:
             after = {name: copied and copied._replace(number=written.get(name)) for name, copied in after.items()}
             receipts = [self._change(name, copied) for name, copied in after.items()]
             changes = []
-        replies = self._target.execute([*changes, *receipts])
+        replies = bulk.apply(self._target, [*changes, *receipts])
         statuses = [reply.status for reply in replies]
         if Status.CONFLICT in statuses:
             raise Outdated
@@ -109,7 +110,7 @@ class Receipts:
 
     def _write_apart(self, changes: list[Add | Write | Delete]) -> dict[str, int]:
         """Writes changes without their receipts, and returns their versions in the target."""
-        replies = self._target.execute([*changes])
+        replies = bulk.apply(self._target, changes)
         if any(reply.status is not Status.APPLIED for reply in replies):  # a write or deletion fails only by conflict
             raise Outdated
         return {change.name: reply.version for change, reply in zip(changes, replies, strict=True)}
@@ -177,7 +178,7 @@ def forget(target: Backend) -> int:
     apply(target, [Delete(MOVE, op=new_idempotency_key())])
     count = 0
     names = (row.name for row in all_rows(target.execute, values=False))
-    for batch in batches(target, (Delete(name, op=new_idempotency_key()) for name in names if is_of_move(name))):
+    for batch in bulk.batches(target, (Delete(name, op=new_idempotency_key()) for name in names if is_of_move(name))):
         apply(target, batch)
         count += sum(each.name.endswith(RECEIPT_SUFFIX) for each in batch)
     return count

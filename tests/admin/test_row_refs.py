@@ -3,11 +3,12 @@
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.admin.models import LogEntry
-from django.db import connection
+from django.db import connection, transaction
 
 from dref_django import InvalidValue, backends
 from dref_django.core.commands import Read
 from dref_django.fields.databases.ownership import Ownership
+from dref_django.fields.row_state import UnsavedRow
 from dref_django.live.page import writes
 from dref_django.refs import catalog
 from dref_django.refs.history import journal
@@ -111,3 +112,16 @@ def test_value_of_another_database_is_not_called_a_leftover(superuser, ticket, m
     delete_without_django(ticket)
     monkeypatch.setattr(Ownership, "foreign_owner", lambda self: "the production database")
     assert undeclared(superuser) == []
+
+
+@pytest.mark.django_db(transaction=True)
+def test_commit_never_replaces_a_change_by_name():
+    with isolate():
+        row = Ticket.objects.create(priority=3)
+        with transaction.atomic():
+            row.priority = 5
+            row.save()
+            with pytest.raises(UnsavedRow, match="the commit would replace this change"):
+                catalog.put(row.priority.name, 6, expect=None)
+            with pytest.raises(UnsavedRow, match="the commit would replace this change"):
+                catalog.remove(row.priority.name, expect=None)

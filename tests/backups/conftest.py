@@ -6,6 +6,7 @@ import pytest
 
 from dref_django.backends import contents
 from dref_django.backups import entries
+from dref_django.refs import bulk
 
 # It marks this process as a test run, even if the package is not installed. Otherwise `restore` queries the databases.
 from dref_django.testing import pytest_plugin  # noqa: F401
@@ -16,7 +17,7 @@ from tests.support.patience import FOR_EVER
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch):
     monkeypatch.setattr(contents, "PAGE", 5)
-    monkeypatch.setattr(entries, "BATCH", 3)
+    monkeypatch.setattr(bulk, "BATCH", 3)
 
 
 @pytest.fixture

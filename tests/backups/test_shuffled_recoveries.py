@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from dref_django.backups import restore
+from dref_django.refs import bulk
 from tests.management.conftest import dref
 
 from .shop import SOLD_OUT, BackupShop, columns, stocks, uses_databases
@@ -107,7 +107,7 @@ def play(request, kind, folder, seed, losses):
 @pytest.fixture(autouse=True)
 def _small_batches(monkeypatch):
     """So that an interruption can fall between two rows."""
-    monkeypatch.setattr(restore, "BATCH", 2)
+    monkeypatch.setattr(bulk, "BATCH", 2)
 
 
 @pytest.mark.parametrize("kind", KINDS)

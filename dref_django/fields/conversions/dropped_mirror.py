@@ -19,6 +19,7 @@ from dref_django.fields.databases.ownership import ADVICE, Ownership
 from dref_django.fields.definitions import DRefField
 from dref_django.fields.mirror.columns import Columns
 from dref_django.fields.mirror.comparison import Comparison, MirrorSource, Pair
+from dref_django.refs import bulk
 
 from .destination import Destination
 
@@ -78,7 +79,8 @@ def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: st
         raise CommandError(f"{stop} {find_loss(backend) or ADVICE}")
     commands = []
     for pair in ahead:
-        (reply,) = backend.execute([Write(pair.name, field.check_value(pair.value), ABSENT, op=new_idempotency_key())])
+        write = Write(pair.name, field.check_value(pair.value), ABSENT, op=new_idempotency_key())
+        (reply,) = bulk.apply(backend, [write])
         if reply.status is not Status.APPLIED:
             group, _, name = pair.name.rpartition(GROUP_SEPARATOR)
             words = [name, json.dumps(pair.value), "--new", *(["--group", group] if group else [])]

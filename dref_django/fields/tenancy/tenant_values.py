@@ -5,9 +5,9 @@ or "exports". So a name that is known to have another owner is left out, and one
 """
 
 import re
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from django.apps import apps
@@ -26,18 +26,16 @@ from dref_django.fields.definitions import DRefField
 from dref_django.fields.registry import declared_fields
 from dref_django.logs import pages as log_pages
 from dref_django.logs.consumers import checkpoints
+from dref_django.refs import bulk
 from dref_django.refs.catalog import checked, label
 from dref_django.refs.declared import declared_ref
 from dref_django.rollouts import user_keys
 from dref_django.rollouts.flag import flags_of
 from dref_django.series.head import head_name
 from dref_django.series.pages import series_of
-from dref_django.streams.hub import get_hub
 
 from . import tenants
 
-BATCH: Final = 100
-"""The maximum number of entries that are written in one atomic step."""
 _END: Final = GROUP_SEPARATOR
 _FORMS: Final = (
     re.compile(rf"dref\.(?:log|series):([^{_END}]+){_END}.*"),
@@ -144,7 +142,10 @@ class TenantValues:
         taken = {head for head in heads if self._backend.execute([Read(head)])[0].data is not None}
         free = {name: entry for name, entry in wanted.items() if _head_of(name) not in taken}
         last = {head: free.pop(head) for head in heads if head in free}
-        copied = [entry for some in (free, last) for batch in self._batches(some) for entry in self._copy(batch)]
+        copied = []
+        for some in (free, last):
+            for page in in_batches(some.items(), bulk.BATCH, lambda pair: pair[1].row.size):
+                copied += self._copy(dict(page))
         return Copied(copied, len(wanted) - len(copied))
 
     def _copy(self, wanted: dict[str, Entry]) -> list[Entry]:
@@ -157,8 +158,8 @@ class TenantValues:
                 data = checkpoints.for_copy(entry.row.name, name, source.data)
                 writes.append(Write(name, data, ABSENT, source.left, new_idempotency_key()))
                 copied.append(entry._replace(row=entry.row._replace(version=source.version)))
-        if writes and not self._apply(writes):
-            raise Conflict(f"Values such as {label(writes[0].name)!r} were set while they were being copied.")
+        if refused := self._first_refused(writes):
+            raise Conflict(f"Values such as {label(refused)!r} were set while they were being copied.")
         return copied
 
     # --- deleting -----------------------------------------------------------------------------------------------
@@ -166,9 +167,8 @@ class TenantValues:
     def delete(self, entries: Iterable[Entry]) -> int:
         """Deletes these entries, and returns their number. Raises `Conflict` if one has changed since it was found."""
         by_name = {entry.row.name: entry for entry in entries}
-        for batch in self._batches(by_name):
-            if not self._apply([Delete(name, each.row.version, new_idempotency_key()) for name, each in batch.items()]):
-                raise Conflict(f"Values of the schema {self.schema!r} are still being changed.")
+        if self._first_refused(Delete(name, each.row.version, new_idempotency_key()) for name, each in by_name.items()):
+            raise Conflict(f"Values of the schema {self.schema!r} are still being changed.")
         return len(by_name)
 
     def move_users(self, target: str | None) -> None:
@@ -179,21 +179,10 @@ class TenantValues:
                 with tenancy.unchecked():
                     flag.rollout.update(lambda stored: stored and user_keys.moved(stored, self.schema, target))
 
-    def _batches(self, entries: dict[str, Entry]) -> Iterator[dict[str, Entry]]:
-        """Splits entries into parts that one atomic step can write under their keys."""
-        by_slot = defaultdict(list)
-        for name, entry in entries.items():
-            by_slot[self._backend.slot(name)].append((name, entry))
-        for pairs in by_slot.values():
-            yield from map(dict, in_batches(pairs, BATCH, lambda pair: pair[1].row.size))
-
-    def _apply(self, changes: Sequence[Write | Delete]) -> bool:
-        replies = self._backend.execute(changes)
-        if any(reply.status is not Status.APPLIED for reply in replies):
-            return False
-        for change, reply in zip(changes, replies, strict=True):
-            get_hub(self._backend).note(change.name, reply.version, getattr(change, "data", None), reply.left)
-        return True
+    def _first_refused(self, changes: Iterable[Write | Delete]) -> str | None:
+        """Applies changes in batches, and stops at one that is not applied. Returns its name, or None."""
+        results = chain.from_iterable(bulk.batches_applied(self._backend, changes))
+        return next((change.name for change, reply in results if reply.status is not Status.APPLIED), None)
 
 
 def _head_of(name: str) -> str:

@@ -7,8 +7,8 @@ from redis import Redis
 from dref_django import Unavailable
 from dref_django.backends.flows import pages
 from dref_django.core.commands import Delete, Scan
-from dref_django.fields.lifecycle import writes
 from dref_django.fields.mirror import markers
+from dref_django.refs import bulk
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 from tests.support.servers import RedisServer
@@ -59,7 +59,7 @@ def test_values_that_were_deleted_before_an_outage_leave_their_notes(articles, b
             raise Unavailable("away")
         return execute(commands, **options)
 
-    monkeypatch.setattr(writes, "BATCH", 1)
+    monkeypatch.setattr(bulk, "BATCH", 1)
     monkeypatch.setattr(backend, "execute", refuse_one)
     with transaction.atomic(articles.db):
         for row in reversed(rows):

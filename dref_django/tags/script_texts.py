@@ -8,6 +8,7 @@ from django.utils.translation import gettext, gettext_noop, pgettext
 TEXTS: Final = (
     gettext_noop("reconnecting, values as of {since}"),
     gettext_noop("values may be old since {since}"),
+    gettext_noop("{reason}, values as of {since}"),
     gettext_noop("{label}, the last {window}"),
     gettext_noop("no values yet"),
     gettext_noop("now {value}, lowest {lowest}, highest {highest}"),
@@ -24,6 +25,15 @@ def script_texts() -> dict[str, str]:
     texts = {text: gettext(text) for text in TEXTS}
     texts["connecting"] = pgettext("dref status", "connecting")
     texts["live"] = pgettext("dref status", "live")
+    texts["offline"] = pgettext("dref status", "offline")
+    texts["server unreachable"] = pgettext("dref status", "server unreachable")
+    texts["server problem"] = pgettext("dref status", "server problem")
+    texts["signed out"] = pgettext("dref status", "signed out")
+    texts["no access"] = pgettext("dref status", "no access")
+    texts["item deleted"] = pgettext("dref status", "item deleted")
+    texts["page changed"] = pgettext("dref status", "page changed")
+    texts["paused until you finish"] = pgettext("dref status", "paused until you finish")
+    texts["not up to date"] = pgettext("dref status", "not up to date")
     texts["Reload"] = pgettext("dref status", "Reload")
     translated = {text: translation for text, translation in texts.items() if translation != text}
     if not translated:

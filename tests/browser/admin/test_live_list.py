@@ -217,7 +217,7 @@ def test_list_says_what_to_do_when_the_session_has_ended(site, open_list, pictur
     advance(page, 5)  # now no request for a script is under way
     site.sql("DELETE FROM django_session")
     advance(page, 5)
-    page.wait_for(f"{NOTE}.endsWith('Reload the page or sign in again.')")
+    page.wait_for(f"/^signed out, values as of .* Reload$/.test({NOTE})")
     page.screenshot(pictures / f"admin-stale-list-{site.environment['SITE_THEME']}.png")
 
 

@@ -71,7 +71,10 @@ class Element:
         names = {"class", *(each["attribute"] for each in self.watches() if "attribute" in each)}
         if self.tag == "progress":
             names |= {"value", "max"}
-        return "".join(f"[{name}={self.attributes[name]}] " for name in sorted(names & self.attributes.keys()))
+        state = {name: self.attributes[name] for name in names & self.attributes.keys()}
+        if classes := set(state.pop("class", "").split()):  # their order shows nothing, nor does an empty attribute
+            state["class"] = " ".join(sorted(classes))
+        return "".join(f"[{name}={text}] " for name, text in sorted(state.items()))
 
 
 def lines_of(text: str) -> list[str]:
@@ -101,6 +104,10 @@ class _Parser(HTMLParser):
             return
         if state is not None:
             element = Element(BLOCK, json.loads(state))
+        for watch in element.watches():
+            if watch.get("attribute") == "class":  # the script adds the classes of an element's further tags
+                classes = watch["texts"][watch["position"]] or ""
+                element.attributes["class"] = f"{element.attributes.get('class', '')} {classes}"
         self._end_sibling(tag)
         self._open[-1].children.append(element)
         if tag not in VOID_ELEMENTS:

@@ -156,6 +156,7 @@ def test_plain_block_loads_no_ref():
     """Django imports each app's tags with the first template. `simple_tag()` evaluates a tag's annotations."""
     program = """
 settings.STATIC_URL = "/static/"
+settings.SECRET_KEY = "secret"
 django.template.Template("{% load dref %}{% dref_block %}Hello{% enddref_block %}").render(django.template.Context())
 print([name for name in ("refs.base", "logs.log", "series.series") if f"dref_django.{name}" in sys.modules])
 """

@@ -9,12 +9,16 @@ from importlib import import_module
 from typing import Any, Final, Literal
 
 type Hook = Literal[
+    "choose_scope",  # set `scopes.current`. Called while the models are being loaded, perhaps several times
+    "models_loaded",  # before `refs.py` files are imported
+    "system_checks",  # (is_deploy) a list of functions that return messages
     "app_ready",  # Django has loaded all apps
     # the process
     "is_master",  # whether it forks without Python's hooks
     "start_in_workers",  # (start) call it in each process that will serve requests or tasks
     "before_each_task",  # (function)
     "thread_started",  # called in each of our threads
+    "reset_thread",  # forget what the project's last function has activated on this thread of ours
     "prepare_exit",  # make sure that the exit hooks run. Called again after a fork, and at the first request
     "before_shutdown",  # (function) call it while requests still run, if the exit hooks will not
     "exiting",  # the exit hooks are about to run

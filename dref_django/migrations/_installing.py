@@ -60,7 +60,7 @@ def index_changes(alias: str) -> str:
     """Builds the index for the flusher, if a backend in this database has mirrored fields. Returns why it could not."""
     from dref_django.monitoring.ref_fields import has_mirrors
 
-    # Under django-tenants, the router rules out a further attempt for each tenant.
+    # Where each schema is migrated in turn, the router rules out a further attempt for each.
     if conf.is_test_run() or not router.allow_migrate(alias, APP) or not any(map(has_mirrors, _backends_in(alias))):
         return ""
     from dref_django.backends.postgres import change_index  # other sites may lack psycopg 3

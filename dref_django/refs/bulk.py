@@ -1,4 +1,4 @@
-"""Changes stored values in batches, for saves, deletions, renames, pruning, tenants, migrations and restores.
+"""Changes stored values in batches, as for saves, deletions, renames, pruning, migrations and restores.
 
 Every other change passes its ref's executor, with the guards of `BaseRef._executor`. Here the caller chooses the names.
 """

@@ -6,7 +6,7 @@ from django.apps import apps
 from django.contrib.auth import get_user_model
 from django.core.exceptions import FieldDoesNotExist, ValidationError
 
-from dref_django.backends import tenancy
+from dref_django.backends import scopes
 from dref_django.core.errors.caught_errors import raise_if_fatal, savepoint
 
 from .attributes import attributes_of, is_configured
@@ -32,9 +32,9 @@ def _groups() -> Any:
 
 
 def are_groups_elsewhere() -> bool:
-    """Whether users may have groups that `group_names` cannot find: in a tenant's schema, or in an unknown model."""
+    """Whether users may have groups that `group_names` cannot find: in another schema, or in an unknown model."""
     model = group_model()
-    return model is None or (tenancy.is_used and not tenancy.active() and tenancy.is_in_tenants(model))
+    return model is None or (scopes.current.has_own_rows(model) and not scopes.current.active())
 
 
 def group_names(most: int, **filters: Any) -> list[str] | None:

@@ -11,7 +11,7 @@ from typing import Any, Final
 from django.apps import apps
 from django.contrib.auth import get_user_model
 
-from dref_django.backends import tenancy
+from dref_django.backends import scopes
 from dref_django.exceptions import InvalidValue
 
 from .rollout import Rollout
@@ -23,7 +23,8 @@ _SCHEMA_END: Final = "/"
 
 def have_schemas() -> bool:
     """Whether each tenant has its own users."""
-    return tenancy.is_used and apps.is_installed("django.contrib.auth") and tenancy.is_in_tenants(get_user_model())
+    scope = scopes.current
+    return bool(scope.database) and apps.is_installed("django.contrib.auth") and scope.has_own_rows(get_user_model())
 
 
 def lacking_schema(keys: Collection[str]) -> set[str]:
@@ -37,7 +38,7 @@ def with_schemas(before: Rollout | None, after: Rollout, given: Collection[str])
     """
     if not have_schemas():
         return after
-    schema = tenancy.active()
+    schema = scopes.current.active()
     changes: dict[str, Any] = {}
     for rule in filter(given.__contains__, USER_RULES):
         keys = getattr(after, rule)
@@ -47,7 +48,7 @@ def with_schemas(before: Rollout | None, after: Rollout, given: Collection[str])
         elif added := lacking.difference(getattr(before, rule, ())):
             raise InvalidValue(
                 f"{rule}: each tenant has its own user {min(added)}. Put the tenant's schema before the primary key, "
-                f"as in acme/{min(added)} or {tenancy.public()}/{min(added)}."
+                f"as in acme/{min(added)} or {scopes.current.public}/{min(added)}."
             )
     return replace(after, **changes)
 
@@ -70,10 +71,10 @@ def lists(keys: Collection[str], visitor: Visitor, *, if_in_doubt: bool) -> bool
     For a visitor that is only a key, the tenant may be unknown. If a tenant's user has that key, the result is then
     `if_in_doubt`.
     """
-    if not visitor.user:
+    if not scopes.current.database or not visitor.user:
         return False
     ending = _SCHEMA_END + visitor.user
-    schema = tenancy.active() or tenancy.last_schema(visitor._user)
+    schema = scopes.current.active() or scopes.recorded_schema(visitor._user)
     if not schema and visitor._user is None and if_in_doubt:
         return any(key.endswith(ending) for key in keys)
-    return (schema or tenancy.public()) + ending in keys
+    return (schema or scopes.current.public) + ending in keys

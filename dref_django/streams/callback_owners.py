@@ -1,6 +1,6 @@
 """Resets the callback thread whenever it passes from one of the project's callbacks to another.
 
-So no callback inherits another's tenant, language or context variables, while a project's only callback keeps what it
+So no callback inherits another's schema, language or context variables, while a project's only callback keeps what it
 has activated.
 """
 

@@ -18,7 +18,7 @@ from django_tenants.utils import schema_context
 
 from dref_django import track
 from dref_django.asgi import get_asgi_application
-from dref_django.live.access import tenants
+from dref_django.backends import scopes
 from tests.ecosystem.customers.models import Client as Tenant
 from tests.live.client import TIMEOUT, Client
 from tests.live.columns.pages import Element
@@ -86,7 +86,7 @@ def polls():
     token = Element(browser.get("/north/").text).attributes["data-right"]
     poller = Poller(*NAMES, browser=browser, rights=dict.fromkeys(NAMES, token))
     poller.poll()
-    assert tenants.current.get() is None  # the worker's next request may be another tenant's
+    assert scopes.of_page.get() is None  # the worker's next request may be another tenant's
     return {"polled": poller.values, "pass is rejected": poller.request(HTTP_HOST="south.example").json()["renew"]}
 
 

@@ -27,7 +27,7 @@ from django_tenants.utils import schema_context
 from shop.models import Article
 
 from dref_django import InvalidName
-from dref_django.core.hooks import async_tenant
+from dref_django.contrib.tenants import async_tenant
 from tests.support.patience import PATIENCE
 
 VALUES = {"public": 7, "acme": 100, "globex": 5000}

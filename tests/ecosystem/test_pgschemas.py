@@ -1,4 +1,4 @@
-"""Live columns under django-pgschemas, whose current tenant we cannot know."""
+"""Names, ref fields and live columns under django-pgschemas."""
 
 import pytest
 
@@ -53,9 +53,7 @@ settings.configure(
     DREF_FIELD_NAMESPACE="dref_django.fields.names.by_schema",
 )
 django.setup()
-from unittest import mock
 import pytest
-from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import models
 from django.test import override_settings
@@ -69,10 +67,92 @@ class Article(models.Model):
 
 with pytest.raises(ImproperlyConfigured, match="get_current_schema"):
     Article.views.at(1).get()
-with override_settings(DREF_FIELD_NAMESPACE=None), mock.patch.object(apps, "is_installed", "django_pgschemas".__eq__):
+with override_settings(DREF_FIELD_NAMESPACE=None):
     print(*[message.id for message in django.core.checks.run_checks(tags=["dref"]) if message.obj is Article])
 """
 
 
 def test_ref_fields_need_a_namespace_function_of_the_project():
     assert run_python(FIELDS).split() == ["dref.E125"]
+
+
+NAMES = """
+import asyncio, types
+import django
+from django.conf import settings
+from tests.ecosystem.tenants.live_settings import DATABASES
+OWN = ["django.contrib.auth", "django.contrib.sessions", "django.contrib.admin"]
+settings.configure(
+    SECRET_KEY="only-for-tests",
+    INSTALLED_APPS=["django_pgschemas", "django.contrib.contenttypes", *OWN, "dref_django"],
+    DATABASES={"default": {**DATABASES["default"], "ENGINE": "django_pgschemas.postgresql"}},
+    DATABASE_ROUTERS=["django_pgschemas.routers.TenantAppsRouter"],
+    TENANTS={"public": {"APPS": ["django.contrib.contenttypes", "dref_django"]}, "www": {"APPS": OWN}},
+    TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}],
+    ROOT_URLCONF="__main__",
+    ALLOWED_HOSTS=["testserver"],
+    STATIC_URL="/static/",
+    DREF_BACKEND="memory",
+)
+django.setup()
+import pytest
+from django.contrib import admin
+from django.contrib.auth.models import Group, User
+from django.contrib.contenttypes.models import ContentType
+from django.core.exceptions import ImproperlyConfigured, PermissionDenied
+from django.test import RequestFactory
+from django.urls import path, resolve, reverse
+from django_pgschemas import Schema
+from dref_django import BufferedCounter, Counter, InvalidName, Limit, lock
+
+urlpatterns = [path("admin/", admin.site.urls)]
+acme, globex, www = map(Schema.create, ["acme", "globex", "www"])
+
+def errors():
+    return [message.id for message in django.core.checks.run_checks(tags=["dref"]) if message.is_serious()]
+
+assert "dref.E129" in errors()
+settings.DREF_SHARED_NAMES = ["total"]
+assert "dref.E129" not in errors()
+
+logins = Limit("logins", "1/h")
+for tenant in (acme, globex):
+    with tenant:
+        with pytest.raises(ImproperlyConfigured, match=f"in the tenant '{tenant.schema_name}'"):
+            Counter("sales").increment()
+        with pytest.raises(ImproperlyConfigured, match="DREF_SHARED_NAMES"):
+            asyncio.run(Counter("sales").aget())
+        assert Counter(f"{tenant.schema_name}:sales").increment() == 1
+        Counter("total").increment()
+        assert logins.take(User(pk=1)) and not logins.take(User(pk=1))
+        with lock(Group(pk=1)) as own, lock(ContentType(pk=1)) as shared:
+            assert (own.name, shared.name) == (f"{tenant.schema_name}/auth.group:1", "contenttypes.contenttype:1")
+assert Counter("total").get() == 2
+with pytest.raises(InvalidName, match="with tenant:"):
+    lock(Group(pk=1))
+
+with acme:
+    views = BufferedCounter("acme:views", flush_interval=60)
+    views.increment()
+with globex:
+    with pytest.raises(ImproperlyConfigured):
+        views.increment()
+views.flush()
+assert views.get() == 1
+
+def admin_page():
+    request = RequestFactory().get(reverse("admin:dref_django_ref_change", args=["acme:sales"]))
+    request.user = User(pk=1, is_staff=True, is_superuser=True)
+    found = resolve(request.path)
+    return found.func(request, **found.kwargs)
+
+with globex, pytest.raises(PermissionDenied):
+    admin_page()
+with www:
+    assert b"acme:sales" in admin_page().render().content
+"""
+
+
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_tenants_share_only_the_listed_names():
+    run_python(NAMES)

@@ -169,6 +169,16 @@ def test_locks_of_rows_are_apart_also_where_no_tenant_is_active(run):
     """)
 
 
+def test_row_that_an_earlier_release_has_pickled_keeps_its_tenant(run):
+    run("""
+        ann = User(pk=1)
+        ann._state.__dict__ = {"db": "default", "adding": False, "ref_tenant": "acme"}
+        assert lock(ann).names == ("acme/auth.user:1",)
+        ann.save()
+        assert lock(ann).names == ("auth.user:1",)
+    """)
+
+
 def test_limits_count_the_visitors_of_each_tenant_apart(run):
     program = """
         logins, exports, everywhere = Limit("logins", "1/h"), Limit("exports", "1/h"), Limit("everywhere", "1/h")

@@ -29,7 +29,7 @@ SENDERS = (
     "fields/mirror/comparison.py",
     "fields/mirror/report.py",
     "fields/mirror/restored.py",
-    "fields/tenancy/tenant_changes.py",
+    "contrib/tenants/changes.py",
     "management/dref/self_test.py",
     # These exercise and reset backends.
     "testing/",

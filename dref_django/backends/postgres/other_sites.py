@@ -3,10 +3,10 @@
 from typing import Final
 
 import psycopg
-from django.apps import apps
 from django.core.checks import CheckMessage, Error
 from django.core.exceptions import ImproperlyConfigured
 
+from dref_django.backends import scopes
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
@@ -22,8 +22,8 @@ _OTHER_SCHEMA: Final = (
 
 def check(backend: PostgresBackend) -> list[CheckMessage]:
     """Returns an error if our tables are not in the schema of `django_migrations`. A server that is down passes."""
-    if apps.is_installed("django_tenants") or apps.is_installed("django_pgschemas"):
-        return []  # each tenant has a `django_migrations`
+    if scopes.current.has_schemas:
+        return []  # each has a `django_migrations`
     try:
         ((schema,),) = rows_of(backend, _OTHER_SCHEMA)
     except psycopg.Error, ImproperlyConfigured, DRefError:  # other checks report these

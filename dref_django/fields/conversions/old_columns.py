@@ -32,7 +32,7 @@ def all_rows(model: type[models.Model], alias: str) -> models.QuerySet[Any]:
     managed = model._base_manager.using(alias)
     if type(model._base_manager) is models.Manager:
         return managed
-    # A custom manager may also reveal rows, by choosing the tenant for row-level security.
+    # A custom manager may also reveal rows, by setting what row-level security reads.
     plain: models.QuerySet[Any] = models.QuerySet(model, using=alias)
     return max(plain, managed, key=lambda rows: rows.count())
 

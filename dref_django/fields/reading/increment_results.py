@@ -25,7 +25,7 @@ class Sum(NamedTuple):
 
     def is_current(self, hub: Hub, name: str) -> bool:
         """Whether a page may show this sum as the value of the ref `name`."""
-        if hub is not self.hub or name != self.name:  # after a fork, or with another primary key or tenant
+        if hub is not self.hub or name != self.name:  # after a fork, or with another primary key or namespace
             return False
         if name in hub.entries:  # a watched copy is kept up to date, and a live block compares versions with it
             return False

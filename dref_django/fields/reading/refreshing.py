@@ -4,20 +4,18 @@ from collections.abc import Callable, Iterable
 from functools import wraps
 from typing import Any
 
+from dref_django.backends import scopes
 from dref_django.core.hooks.methods import unwrapped
 from dref_django.fields import row_state
 from dref_django.fields.lifecycle import copies
-from dref_django.fields.names import has_schemas
 from dref_django.fields.registry import ref_fields
 from dref_django.fields.row_state import CACHE
 from dref_django.fields.rows import handed_out, linked_copies, row_origin
-from dref_django.fields.tenancy import tenants
 lazy from dref_django.fields.definitions import DRefField
 
 
 def wrap_refresh_from_db(model: Any) -> Callable[..., Any]:
     refresh = unwrapped(model, "refresh_from_db")
-    records_schema = has_schemas()
 
     @wraps(model.refresh_from_db)
     def refresh_from_db(self: Any, *args: Any, **kwargs: Any) -> Any:
@@ -36,8 +34,8 @@ def wrap_refresh_from_db(model: Any) -> Callable[..., Any]:
                 vars(self)[CACHE] = held
             raise
         if names is None or (named and self._state.adding and row_origin.of(self) is None):
-            if records_schema and self._state.db is not None:
-                tenants.record(self, self._state.db)
+            if self._state.db is not None:
+                scopes.current.record(self, self._state.db)
             row_origin.record(self, self._state.db)
             handed_out.forget(self)
         for field in named:

@@ -196,7 +196,7 @@ class Search:
         It scans only the name prefixes where a rename may have left values. With `sample`, it reads only a part.
         """
         prefixes = {shape.space for shape, _, _ in self._shapes}
-        if self._attributes:  # a tenant's search does not read the rows of all other tenants
+        if self._attributes:  # a search in one namespace does not read the rows of all others
             prefixes |= {ROLLOUTS, *(name.partition(".")[0] + "." for name in self._attributes)} if prefixes else {""}
         for prefix in [""] if "" in prefixes else sorted(prefixes):
             for stored in self._scan(using, prefix, sample):
@@ -213,7 +213,7 @@ class Search:
             found = regex.fullmatch(bare) if name.startswith(space) else None
             if found and found["pk"] and names.pk_of_text(field.owner, found["pk"]) is not None:
                 group = "{pk}".join(group.rsplit(found["pk"], 1))
-                if names.NAMESPACE_END not in group:  # else it is of another database or tenant
+                if names.NAMESPACE_END not in group:  # else it is of another namespace
                     return Unclaimed(str(field), [str(field)], group=group)
         return None
 
@@ -227,7 +227,7 @@ class Search:
 
     @cached_property
     def _ungrouped(self) -> list[tuple[str, re.Pattern[str], DRefField[Any]]]:
-        """(prefix, regex, field) for each ref field and each of its database or tenant prefixes.
+        """(prefix, regex, field) for each ref field and each of its namespaces.
 
         The regex matches the names of the field's refs, without that prefix and without a group.
         """

@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 from django.http import HttpRequest
 
 from dref_django import backends
+from dref_django.backends import scopes
 from dref_django.backends import settings as conf
-from dref_django.backends import tenancy
 from dref_django.backends.flows import Flow, drive
 from dref_django.core.commands import check_name
 from dref_django.exceptions import Unavailable, ValueTooLarge
@@ -61,7 +61,7 @@ def members(request: HttpRequest, asked: wire.ClientRequest, watched: WatchList)
 
 async def _content(policy: policies.EitherPolicy, user: Any, place: Place, has_token: bool) -> bytes:
     room = place.visit.room
-    if tenancy.is_used and tenancy.of_visitor(room, room) != room:  # a token for anybody, from another tenant's page
+    if scopes.of_visitor(room, room) != room:  # a token for anybody, from a page of another schema
         return HIDDEN
     if not await policies.allowed(policy.allows, user, [policies.Rendered(room) if has_token else room], policies.JOIN):
         return HIDDEN

@@ -60,7 +60,7 @@ def lookups_of(route: Route) -> list[str]:
 
 
 def end_of(table: Table, route: Route, selected: Sequence[Any]) -> End:
-    """Interprets the values that `lookups_of` has selected. Call it on the query's thread, which has the tenant."""
+    """Interprets the values that `lookups_of` has selected. Call it on the query's thread, which has the schema."""
     if not route.end:
         return End((), value=showable(selected[0]))
     names: list[str] = []

@@ -13,7 +13,8 @@ from typing import Any, Final, NoReturn
 from django.core.handlers.asgi import ASGIRequest
 from django.utils import translation
 
-from dref_django.live.access import handshake, tenants
+from dref_django.backends import scopes
+from dref_django.live.access import handshake
 from dref_django.live.access.logins import Login
 from dref_django.live.access.sync_calls import in_thread
 from dref_django.rollouts.attributes import SETTING
@@ -99,9 +100,9 @@ class PageVisitor:
             self._visitor = self._new_visitor()
         visitor = self._visitor
         with translation.override(language) if language else nullcontext():
-            if tenants.current.get() is None:
+            if scopes.of_page.get() is None:
                 decision = await flag.aexplain(visitor)
-            else:  # the visitor's groups are in the tenant's schema
+            else:  # the visitor's groups are in the page's schema
                 decision = await in_thread(flag.explain, visitor)
         if not (isinstance(visitor, _ProvisionalVisitor) and visitor.needs_middleware):
             return decision

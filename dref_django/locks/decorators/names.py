@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
-from dref_django.backends import tenancy
+from dref_django.backends import scopes
 from dref_django.core.commands import check_name
 from dref_django.core.names import of_row
 from dref_django.exceptions import InvalidName
@@ -28,10 +28,9 @@ def lock_name(name: Any) -> str:
     if not name._is_pk_set():
         raise InvalidName(f"this {name.__class__.__name__} has no primary key, so it cannot be locked: save it first")
     row = _topmost_row(name)
-    tenant = ""
-    if tenancy.is_used and not tenancy.is_shared_row(of_row(row)):  # a tenant's model may inherit from a shared one
-        tenant = tenancy.of_row(name)
-    return check_name(tenant + of_row(row))
+    plain = of_row(row)
+    # A model with its own rows in each schema may inherit from a shared one.
+    return check_name(plain if scopes.is_shared_row(plain) else scopes.current.prefix_of(name) + plain)
 
 
 def _topmost_row(row: Any) -> Any:

@@ -14,8 +14,8 @@ from typing import Any, Final
 lazy from django.db.models import Model
 
 from dref_django import backends
+from dref_django.backends import scopes
 from dref_django.backends import settings as conf
-from dref_django.backends import tenancy
 from dref_django.backends.base import Backend
 from dref_django.backends.flows import Await, Flow, adrive, drive, scan
 from dref_django.core.clock import Duration, seconds
@@ -140,9 +140,7 @@ class Presence:
         return PresenceStream(self, timeout)
 
     def _backend(self) -> Backend:
-        if tenancy.is_used:
-            tenancy.require_own(self.name, separator="/")  # as `{% dref_presence %}` names its rooms
-        return backends.get_backend(self.using)
+        return scopes.backend_for(self.name, self.using, separator="/")  # as `{% dref_presence %}` names its rooms
 
     def _join(self, member: str, info: Mapping[str, Any] | None, outlive_request: bool) -> Flow[None]:
         check_name(member)

@@ -30,7 +30,7 @@ def check_rows(alias: str) -> Iterator[checks.CheckMessage]:
         try:
             if model._base_manager.exists():
                 labels.append(model._meta.label)
-        except Exception as error:  # the table may be missing, or the manager may need a tenant
+        except Exception as error:  # the table may be missing, or the manager may need a request's state
             raise_if_fatal(error)
     if labels:
         yield checks.Warning(

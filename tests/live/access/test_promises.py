@@ -8,7 +8,7 @@ from django.contrib.auth.models import User
 from django.contrib.sessions.backends.db import SessionStore
 
 from dref_django.asgi import get_asgi_application
-from dref_django.live.access import tenants
+from dref_django.backends import scopes
 from dref_django.live.access.signed_rights import HeldRights, holder_of, issue
 from dref_django.live.policy import AsRendered
 from dref_django.live.settings import configured
@@ -82,7 +82,7 @@ def test_right_of_a_tokens_user_holds_in_their_tenant_only():
     right = issue("test.views", "default", holder_of(User(pk=1), None, acme))
 
     def valid_in(tenant):
-        tenants.current.set(tenant)
+        scopes.of_page.set(tenant)
         rights = HeldRights(AsRendered(), "default", None)
         rights.add({"test.views": right})
         return rights.valid(User(pk=1), ["test.views"])

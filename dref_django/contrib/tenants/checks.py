@@ -1,4 +1,4 @@
-"""The system checks of a project that uses django-tenants."""
+"""The system checks of a project with tenants."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,8 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 
 from dref_django import backends
+from dref_django.backends import scopes
 from dref_django.backends import settings as conf
-from dref_django.backends import tenancy
 from dref_django.exceptions import DRefError
 from dref_django.fields import names
 from dref_django.fields.databases.aliases import naming_alias
@@ -23,7 +23,7 @@ from dref_django.refs.catalog import label
 from dref_django.rollouts import user_keys
 from dref_django.rollouts.flag import flags_of
 
-from . import tenants
+from .django_tenants import tenants
 
 _HINT: Final = (
     "Before 0.9.2, async code and threads stored the values of all tenants there. To move them to their tenants, see "
@@ -32,15 +32,15 @@ _HINT: Final = (
 
 
 def check_shared_names() -> list[checks.CheckMessage]:
-    listed = getattr(settings, tenancy.SETTING, None)
+    listed = getattr(settings, scopes.SETTING, None)
     if isinstance(listed, list | tuple) and all(isinstance(each, str) for each in listed):
         return []
-    text = f"{tenancy.SETTING} must be a list of the names that all tenants share."
+    text = f"{scopes.SETTING} must be a list of the names that all tenants share."
     hint = (
         'List the refs, locks, jobs, limits, rooms, logs and series that they should share, as in ["maintenance", '
         '"stripe:*"], or write []. In a tenant, any other name must contain its schema; see docs/guide/tenants.md.'
     )
-    # docs: under django-tenants, `DREF_SHARED_NAMES` is not set
+    # docs: with tenants, `DREF_SHARED_NAMES` is not set
     return [checks.Error(text, hint=hint, id="dref.E129")]
 
 
@@ -60,7 +60,7 @@ def _bare_users(using: str) -> Iterator[checks.CheckMessage]:
     for flag in flags_of(using):
         rollout = flag.rollout.get()
         keys = rollout and user_keys.lacking_schema(rollout.users | rollout.exclude_users)
-        if keys and tenancy.schemas().isdisjoint(tenancy.parts(flag.name)):  # else only one tenant uses the flag
+        if keys and tenants.schemas().isdisjoint(scopes.parts(flag.name)):  # else only one tenant uses the flag
             key = min(keys)
             text = f"The rollout of {label(flag.name)!r} names the user {key} of every tenant."
             hint = f"In the admin or with roll_out(), put the tenant's schema before each user, as in acme/{key}."
@@ -85,13 +85,13 @@ def _unread_prefix(field: DRefField[Any]) -> str | None:
     model = field.owner
     alias = naming_alias(model, field.database_of(None))
     connection = connections[alias]
-    if not hasattr(connection, "schema_name") or tenancy.is_in_public(model):
+    if not hasattr(connection, "schema_name") or tenants.is_in_public(model):
         return None
     if backends.get_backend(field.ref_using).would_create_store():
         return None
     if not tenants.differs_in_tenants(names.namespace, model, alias):
         return None
-    with tenants.entered(tenancy.public(), alias):
+    with tenants.entered(tenants.public, alias):
         try:
             prefix = field.pattern.prefix(alias)
         except Exception:  # the function needs a tenant, so nothing can have been stored without one

@@ -11,23 +11,21 @@ import asyncio
 import threading
 from concurrent.futures import Executor, wait
 from contextlib import suppress
-from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import AsyncToSync, SyncToAsync
-from django.conf import settings
 from django.core.signals import request_started
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.signals import connection_created
 
-from . import current_request, first_request
+from dref_django.backends import scopes
+from dref_django.backends.flows import is_in_loop
+from dref_django.backends.settings import is_test_run
+from dref_django.core.hooks import current_request, first_request
 
 THREAD_TIMEOUT: Final = 0.2
 """Seconds for which the event loop waits for a request's new thread to record its connection; once per thread."""
-
-of_page: Final[ContextVar[Any]] = ContextVar("dref_django.tenant", default=None)
-"""The tenant of the live page that this task serves; None if it has none."""
 
 _at_start: Final[dict[object, Any]] = {}
 """The connection of the thread that loaded the models. In a test run, that thread runs the tests."""
@@ -43,14 +41,10 @@ class Found(NamedTuple):
 
 
 def install() -> None:
-    _at_start[threading.current_thread()] = connections[_tenants_alias()]
+    _at_start[threading.current_thread()] = connections[scopes.current.database or DEFAULT_DB_ALIAS]
     first_request.install()  # its receiver must run first
     request_started.connect(_record_connection)
     connection_created.connect(_at_connect)
-
-
-def _tenants_alias() -> str:
-    return getattr(settings, "TENANT_DB_ALIAS", DEFAULT_DB_ALIAS)
 
 
 def _record_connection(**_: object) -> None:
@@ -58,7 +52,7 @@ def _record_connection(**_: object) -> None:
     if request is not None:
         request.thread = threading.current_thread()
         request.loop = getattr(SyncToAsync.threadlocal, "main_event_loop", None)
-        request.connection = connections[_tenants_alias()]
+        request.connection = connections[scopes.current.database or DEFAULT_DB_ALIAS]
 
 
 def _at_connect(**_: object) -> None:
@@ -68,20 +62,20 @@ def _at_connect(**_: object) -> None:
 
 
 def _record_thread() -> None:
-    _of_threads[threading.current_thread()] = connections[_tenants_alias()]
+    _of_threads[threading.current_thread()] = connections[scopes.current.database or DEFAULT_DB_ALIAS]
 
 
-def find(alias: str, *, is_test: bool) -> Found:
+def find(alias: str) -> Found:
     """Returns the tenant of the calling task's live page, request or test, for the database `alias`."""
-    if alias != _tenants_alias():
+    if alias != scopes.current.database or not is_in_loop():
         return Found()
     caller = _thread_in_async_to_sync()
-    if caller is None and of_page.get() is not None:
-        return Found(of_page.get(), is_certain=True)
+    if caller is None and scopes.of_page.get() is not None:
+        return Found(scopes.of_page.get(), is_certain=True)
     request = current_request.served()
     if request is not None:
         return _of_request(request, caller)
-    if is_test and caller in _at_start:
+    if caller in _at_start and is_test_run():
         return Found(getattr(_at_start[caller], "tenant", None), is_certain=True)
     return Found()
 

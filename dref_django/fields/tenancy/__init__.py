@@ -1,1 +1,0 @@
-"""Ref fields under django-tenants. Begin with `tenants.py`."""

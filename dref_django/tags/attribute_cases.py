@@ -2,8 +2,9 @@
 
 import re
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, get_args
 from uuid import UUID
 
 from django.db.models import Model
@@ -13,7 +14,7 @@ lazy from dref_django.live.protocol.json_view import view_of
 lazy from dref_django.live.rendering import filters
 lazy from dref_django.live.rendering.parts import classes_at
 lazy from dref_django.live.sources.columns import showable
-lazy from dref_django.refs.internal import choices_of
+lazy from dref_django.refs.internal import choices_of, value_type_of
 lazy from dref_django.refs.ref import DRef
 
 lazy from .columns import Column
@@ -99,7 +100,10 @@ class Compared:
         return self._ref.field.target if isinstance(self._ref, Column) and not self._has_filters else None
 
     def has_choice(self, text: str) -> bool:
-        return any(value == text for value, _ in choices_of(self._ref))
+        """Whether the text is one of the field's choices, or is listed by the value's enum or `Literal`."""
+        members = [member.value for each in self._classes if issubclass(each, Enum) for member in each]
+        choices = [value for value, _ in choices_of(self._ref)]
+        return text in (*choices, *members, *get_args(value_type_of(self._ref)))
 
     def may_equal(self, value: object) -> bool:
         """Whether a variable's value is of a kind that the live value can have."""

@@ -1,13 +1,20 @@
 """`dref_attr` compares with a variable's value, and never with its name."""
 
+from typing import Literal
+
 import pytest
 from django.contrib.auth.models import AnonymousUser
+from django.db.models import TextChoices
 from django.template import TemplateSyntaxError
 
 from dref_django import DRef, track
 from tests.live.columns.pages import Element
 from tests.live.routes.models import Bidder, Lot, Team
 from tests.live.routes.site import opened, rendered
+
+
+class Kind(TextChoices):
+    WORD = "word"
 
 
 @pytest.fixture
@@ -28,6 +35,8 @@ def title(auction):
         "word": "ann",
         "owner": DRef("test.owner", 1),
         "state": DRef("test.state", "done"),
+        "kind": DRef("test.kind", Kind.WORD),
+        "literal": DRef("test.literal", "word", type=Literal["word", "number"]),
         "locale": DRef("test.locale", "en.US"),
     }
 
@@ -52,6 +61,8 @@ def test_variable_is_compared_by_its_value_and_a_word_as_text(title):
         ("owner", "1"): "yes",
         ("lot.leader.name", "ann"): "yes",  # a row is no text, so this is the word
         ("state", "done"): "yes",
+        ("kind", "word"): "yes",  # the type lists the word, so the variable of that name is not meant
+        ("literal", "word"): "yes",
         ("lot.leader.name", "'word'"): "no",
         ("locale", "'en.US'"): "yes",
         ("empty.leader", "None"): "yes",

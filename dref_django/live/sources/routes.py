@@ -4,7 +4,7 @@ A route takes the place of the column in a watched name: "dref.column:auction.lo
 `live=` need not list its keys, so a tag signs the route. Nobody can watch a route that no template has.
 """
 
-from functools import lru_cache
+from functools import cache, lru_cache
 from inspect import getattr_static
 from typing import Any, Final, NamedTuple
 
@@ -15,12 +15,14 @@ from django.db.models import ForeignKey, OneToOneRel
 from django.db.models.constants import LOOKUP_SEP
 from django.utils.crypto import constant_time_compare, salted_hmac
 
+from dref_django.backends import tracked_names
 from dref_django.refs.base import undeclared
 from dref_django.refs.counter import Counter
 from dref_django.tracking import columns
 from dref_django.tracking.statements import counters_of_table
 
 _SIGNATURE_LENGTH: Final = 16
+_UNTRACKED: Final = "dref.untracked"
 
 
 class Route(NamedTuple):
@@ -120,9 +122,10 @@ def _counter_of(model: Any) -> Counter:
     If the model is not tracked, nothing increments it, and the periodic read of all watched rows finds the changes.
     """
     counters = counters_of_table(model._meta.db_table)
-    return min(counters, key=lambda each: (each.name, each.using)) if counters else _unused_counter(model)
+    return min(counters, key=lambda each: (each.name, each.using)) if counters else _unused_counter()
 
 
-@lru_cache(1_000)
-def _unused_counter(model: Any) -> Counter:
-    return undeclared(Counter(), f"{model._meta.label_lower}.changes")
+@cache
+def _unused_counter() -> Counter:
+    tracked_names.add(_UNTRACKED)  # like the counters of `track()`, it needs neither a backend nor a tenant
+    return undeclared(Counter(), _UNTRACKED)

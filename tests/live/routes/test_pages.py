@@ -6,12 +6,15 @@ from html import unescape
 
 import pytest
 from django.db import connections
-from django.db.models import Prefetch
+from django.db.models import Manager, Prefetch
 from django.template import TemplateSyntaxError
 from django.test.utils import CaptureQueriesContext
 
 from dref_django import track
+from dref_django.backends.missing import is_for_pages
+from dref_django.backends.tenancy import is_shared
 from dref_django.live.delivery import column_reader
+from dref_django.live.sources.columns import cell_of
 from tests.live.columns.pages import ALIAS, Element
 from tests.live.polling.client import Poller
 from tests.live.routes.conftest import ToAuction
@@ -63,6 +66,11 @@ def test_every_tag_follows_a_key_that_was_empty(client, auction, source, values)
         Lot.objects.update(leader=leader)
         poller.poll()
         assert (list(poller.values.values()), poller.errors) == ([value], {})
+
+
+def test_key_of_an_untracked_model_needs_neither_a_backend_nor_a_tenant(auction):
+    names = [each.name for each in cell_of(key_of(NAME, lot=auction.lot)).table.counters]
+    assert [(is_for_pages(name), is_shared(name)) for name in names] == [(True, True)] * 2
 
 
 def test_attribute_and_maximum_follow_the_key(client, auction):
@@ -176,6 +184,19 @@ class TestMasks:
         lot = Lot.objects.prefetch_related(Prefetch("leader", Bidder.objects.filter(is_dealer=True))).get()
         assert key_of(NAME, lot=lot) is None
         ann, bob = Bidder.objects.order_by("pk").prefetch_related(Prefetch("card", Card.objects.filter(colour="blue")))
+        assert key_of("{% dref b.card.colour %}", b=ann) is None
+        assert ".card__colour__" in key_of("{% dref b.card.colour %}", b=bob)
+
+    def test_row_that_the_base_manager_leaves_out(self, auction, monkeypatch):
+        class OnlyBlue(Manager):
+            def get_queryset(self):
+                return super().get_queryset().filter(colour="blue")
+
+        Card.objects.create(holder=auction.ann, colour="red")
+        manager = OnlyBlue()
+        manager.model = Card
+        monkeypatch.setattr(Card._meta, "base_manager", manager)
+        ann, bob = Bidder.objects.order_by("pk")
         assert key_of("{% dref b.card.colour %}", b=ann) is None
         assert ".card__colour__" in key_of("{% dref b.card.colour %}", b=bob)
 

@@ -35,6 +35,13 @@ class ArticleInline(admin.TabularInline):
     can_delete = False
 
 
+class SecondInline(ArticleInline):
+    """Django gives it the prefix "article_set-2", which looks like a row of the first inline."""
+
+    def get_queryset(self, request):
+        return super().get_queryset(request).filter(title="d")
+
+
 site = admin.AdminSite("rows")
 admin.sites.all_sites.discard(site)  # or the system checks of other tests would miss the mixin
 site.register(Article, ArticleAdmin)
@@ -123,3 +130,13 @@ def test_entry_for_a_deleted_row_goes_to_no_other(page):
     page.save()
     assert DELETED in page.response.text
     assert stored() == {"b": 0, "d": 0}
+
+
+def test_deletion_leaves_a_second_inline_of_the_model_alone(admin_client, monkeypatch):
+    monkeypatch.setattr(site.get_model_admin(Author), "inlines", [ArticleInline, SecondInline])
+    page = Page(admin_client, "inline")
+    page.b.delete()
+    page.entries |= {"article_set-2-1-title": "new", "article_set-2-1-views": "7"}
+    page.save()
+    assert DELETED in page.response.text
+    assert stored() == {"c": 100, "d": 0, "new": 7}

@@ -5,7 +5,7 @@ conflict also reorder rows that are sorted by a mirrored field, so an input woul
 """
 
 import re
-from typing import Any
+from typing import Any, Final
 
 from django.contrib import messages
 from django.http import HttpRequest
@@ -13,6 +13,9 @@ from django.utils.datastructures import MultiValueDict
 from django.utils.translation import ngettext
 
 from dref_django.fields.registry import ref_fields
+
+_OF_A_FORMSET: Final = r"\d+-|__prefix__-|(?:TOTAL|INITIAL|MIN_NUM|MAX_NUM)_FORMS$|\w+-open$"
+"""What follows a formset's prefix in its inputs' names. A model's second inline has the first's prefix plus "-2"."""
 
 
 def keep_inputs_with_rows(response: Any) -> None:
@@ -110,7 +113,7 @@ def _deleted_positions(formset: Any) -> list[int]:
 
 def _renumber(data: MultiValueDict[str, Any], prefix: str, deleted: list[int]) -> None:
     """Removes the inputs of a formset's forms at the `deleted` positions, and closes the gaps."""
-    pattern = re.compile(rf"((?:initial-)?{re.escape(prefix)})-(\d{{1,9}})-(.+)")
+    pattern = re.compile(rf"((?:initial-)?{re.escape(prefix)})-(\d{{1,9}})-(?!{_OF_A_FORMSET})(.+)")
     matches = filter(None, map(pattern.fullmatch, list(data)))
     removed = [(match, data.pop(match[0])) for match in matches]
     for match, values in removed:

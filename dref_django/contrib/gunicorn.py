@@ -4,8 +4,8 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import wraps
 
+from dref_django.core.patches import patch
 lazy from dref_django.core.process import role
 
 
@@ -16,17 +16,17 @@ def start_in_workers(start: Callable[[], None]) -> None:
     """
     if role.is_loaded_by_server():
         return
-    application = sys.modules["gunicorn.app.base"].BaseApplication
-    load = application.wsgi
 
-    @wraps(load)
-    def wsgi(self: object) -> object:
-        loaded = load(self)
-        if role.is_loaded_by_server():
-            start()
-        return loaded
+    def starting(load: Callable[[object], object]) -> object:
+        def wsgi(self: object) -> object:
+            loaded = load(self)
+            if role.is_loaded_by_server():
+                start()
+            return loaded
 
-    application.wsgi = wsgi
+        return wsgi
+
+    patch(sys.modules["gunicorn.app.base"].BaseApplication, "wsgi", starting)
 
 
 def exiting() -> None:
@@ -40,4 +40,4 @@ def exiting() -> None:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGQUIT, signal.SIG_IGN)
     if hubs := sys.modules.get("gevent.hub"):  # there a greenlet may be about to raise it
-        hubs.get_hub().SYSTEM_ERROR = (SystemError,)
+        patch(hubs.get_hub(), "SYSTEM_ERROR", lambda _: (SystemError,))

@@ -7,9 +7,9 @@ import os
 import sys
 import threading
 import traceback
-from functools import cache, wraps
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
+from dref_django.core.patches import patch
 lazy from dref_django.core.process.lifecycle import end_process
 
 IN_WORK_HORSE: Final = frozenset(("fork_work_horse", "main_work_horse"))
@@ -18,7 +18,7 @@ IN_WORK_HORSE: Final = frozenset(("fork_work_horse", "main_work_horse"))
 
 def prepare_exit() -> None:
     if "rq.worker" in sys.modules and _is_work_horse():
-        _wrap()
+        patch(os, "_exit", _ending_process)
 
 
 def failure_of_task(job: Any, result: Any) -> str | None:
@@ -35,15 +35,11 @@ def _is_work_horse() -> bool:
     return any(frame.f_code.co_name in IN_WORK_HORSE for frame, _ in traceback.walk_stack(main))
 
 
-@cache
-def _wrap() -> None:
-    exit_at_once = os._exit
-
-    @wraps(exit_at_once)
-    def _exit(status: int) -> NoReturn:
+def _ending_process(exit_at_once: Any) -> Any:
+    def _exit(status: int) -> None:
         try:
             end_process()
         finally:
             exit_at_once(status)
 
-    os._exit = _exit
+    return _exit

@@ -9,28 +9,24 @@ import multiprocessing
 import os
 import signal
 import sys
-from functools import cache, wraps
 from typing import Any
 
+from dref_django.core.patches import patch
 lazy from dref_django.core.process.lifecycle import end_process
 
 
 def prepare_exit() -> None:
     if server_class := getattr(sys.modules["uvicorn"], "Server", None):
-        _wrap(server_class)
+        patch(server_class, "shutdown", _ending_process)
 
 
-@cache
-def _wrap(server_class: Any) -> None:
-    shut_down = server_class.shutdown
-
-    @wraps(shut_down)
+def _ending_process(shut_down: Any) -> Any:
     async def shutdown(server: Any, *args: Any, **kwargs: Any) -> None:
         await shut_down(server, *args, **kwargs)
         if _ends_by_signal(server):
             _end_process_on_loop()
 
-    server_class.shutdown = shutdown
+    return shutdown
 
 
 def _ends_by_signal(server: Any) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from dref_django.core.concurrency.gevent_patch import patching_gevent
+from dref_django.core.patches import patch
 
 uwsgi: Final[Any] = sys.modules["uwsgi"]
 
@@ -39,7 +40,7 @@ def start_in_workers(start: Callable[[], None]) -> None:
             before()
         after_fork()
 
-    uwsgi.post_fork_hook = post_fork_hook
+    patch(uwsgi, "post_fork_hook", lambda _: post_fork_hook)
     os.register_at_fork(after_in_child=after_fork)
 
 

@@ -32,10 +32,21 @@ type Hook = Literal[
     "stores_results",  # (job) whether any host can ask if it has ended
     "ids_of_tasks",  # (result) of a group
     "have_tasks_ended",  # (job, ids)
+    # ref fields and templates
+    "ref_field_added",  # to a model, perhaps while Django is still importing the models
+    "ref_fields_ready",  # Django has loaded all apps, and some have ref fields
+    "field_inspected",  # somebody asks for a ref field's internal type
+    "form_field_bound",  # (form, name) of a ref field
+    "before_raw_save",  # (row, alias)
+    "check_model",  # (model) the messages of a system check
+    "advice_for_query",  # (field) what to add to the error of a query that names it
+    "is_in_cached_component",  # whether the HTML that is being rendered will be cached
 ]
 
 adapters: Final[dict[str, str]] = {}
 """The path of each adapter, by the module whose import shows that its package is in use."""
+on_demand: Final[dict[Hook, dict[str, str]]] = {}
+"""The hooks that have their own `adapters`, which other hooks must not import: they load much."""
 time_limits: Final[set[str]] = set()
 """The paths of the exceptions with which task queues end a task."""
 server_loaders: Final[set[str]] = set()
@@ -46,11 +57,21 @@ brief_commands: Final[set[str]] = set()
 """The management commands that are neither servers nor workers."""
 proxy_classes: Final[set[str]] = set()
 """The names of the classes in which monitoring agents wrap functions."""
+task_methods: Final = {"aenqueue"}
+"""The methods by which we recognise a task."""
+route_marks: Final[set[str]] = set()
+"""The attributes that show that a function is registered as a view."""
+view_packages: Final = {"django."}
+"""The prefixes of the modules whose methods many unrelated views inherit."""
+proxy_settings: Final[set[tuple[str, str]]] = set()
+"""The settings, each with its key, that tell throttles how many proxies to trust."""
+descriptor_wrappers: Final[set[str]] = set()
+"""The modules whose descriptors only pass on the value of a field's own, which they keep in `descriptor`."""
 
 
 def ask(hook: Hook, *arguments: Any) -> Any:
     """Calls `hook` of each adapter in use, until one answers with neither None nor False. Returns that, or None."""
-    for package, path in adapters.items():
+    for package, path in on_demand.get(hook, adapters).items():
         if sys.modules.get(package) is not None and (function := getattr(import_module(path), hook, None)):
             answer = function(*arguments)
             if answer is not None and answer is not False:

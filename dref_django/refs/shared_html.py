@@ -1,17 +1,17 @@
 """Tells whether the HTML that a template is rendering may be served to other visitors."""
 
 import inspect
-import sys
 from collections.abc import Iterator
 from contextvars import ContextVar
 from types import CodeType
-from typing import Any, Final
+from typing import Final
 
 from django.template import Node
 from django.templatetags.cache import CacheNode
 
+from dref_django.core import neighbours
+
 _CACHE_WRITES: Final = frozenset({"set", "get_or_set"})
-_COMPONENTS: Final = "django_components.component_render"
 
 in_shared_block: Final[ContextVar[bool]] = ContextVar("dref_in_shared_block", default=False)
 """Whether a shared block is being rendered. Blocks inside it are shared too, or their content would alternate."""
@@ -27,30 +27,7 @@ def is_in_cached_fragment() -> bool:
 
     That tag leaves no trace in the context, and may stand in a template that includes this one.
     """
-    if is_inside(CacheNode):
-        return True
-    return _COMPONENTS in sys.modules and any(each.cache.enabled for each in _enclosing_components())
-
-
-def _enclosing_components() -> Iterator[Any]:
-    """Yields the components of django-components whose HTML will contain the caller's.
-
-    The package renders a child after its parent has returned, so only its queue knows them. The context does not: the
-    content of a slot has that of the template which fills it.
-    """
-    module = vars(sys.modules[_COMPONENTS])
-    frame = inspect.currentframe()
-    while frame is not None:
-        if frame.f_globals is module:
-            variables = frame.f_locals
-            if variables.get("component") is not None:  # it is preparing its data
-                yield variables["component"]
-            item = variables.get("item_id")
-            while item is not None:
-                if (component := module["component_instance_cache"].get(item.component_id)) is not None:
-                    yield component
-                item = variables["child_to_parent"].get(item)
-        frame = frame.f_back
+    return is_inside(CacheNode) or bool(neighbours.ask("is_in_cached_component"))
 
 
 def is_inside(tag: type[Node]) -> bool:

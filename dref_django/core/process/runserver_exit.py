@@ -10,9 +10,12 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any, Final
 
 from django.utils import autoreload
+
+from dref_django.core.patches import patch
 
 from . import role
 from .lifecycle import end_process
@@ -30,7 +33,7 @@ def install() -> None:
     if command[:1] != ("runserver",):
         return
     if role.is_reloader(command):
-        vars(autoreload)["subprocess"] = _PatientSubprocess()
+        patch(autoreload, "subprocess", _with_patient_run)
         return
     atexit.register(signal.signal, signal.SIGTERM, signal.SIG_IGN)  # runs before our hooks, which SIGTERM would cut off
     is_main_thread = threading.current_thread() is threading.main_thread()
@@ -38,23 +41,22 @@ def install() -> None:
         signal.signal(signal.SIGTERM, _end_and_die)
 
 
-class _PatientSubprocess:
-    """A stand-in for `subprocess` in Django's reloader, whose `run` asks the server to stop before it kills it."""
+def _with_patient_run(module: object) -> object:
+    return SimpleNamespace(vars(module), run=_run)
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(subprocess, name)
 
-    def run(self, command: list[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
-        with subprocess.Popen(command, **options) as server:  # noqa: S603
-            try:
-                return subprocess.CompletedProcess(command, server.wait())
-            except KeyboardInterrupt, SystemExit:
-                server.terminate()  # also after SIGINT, which only a terminal sends to both processes
-                with suppress(subprocess.TimeoutExpired):
-                    server.wait(GRACE)
-                raise
-            finally:
-                server.kill()
+def _run(command: list[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
+    """Stands for `subprocess.run` in Django's reloader. It asks the server to stop before it kills it."""
+    with subprocess.Popen(command, **options) as server:  # noqa: S603
+        try:
+            return subprocess.CompletedProcess(command, server.wait())
+        except KeyboardInterrupt, SystemExit:
+            server.terminate()  # also after SIGINT, which only a terminal sends to both processes
+            with suppress(subprocess.TimeoutExpired):
+                server.wait(GRACE)
+            raise
+        finally:
+            server.kill()
 
 
 def _end_and_die(number: int, frame: object) -> None:

@@ -1,1 +1,1 @@
-"""Support for ref fields in third-party packages that serialize rows. Each file is for one optional package."""
+"""Support for ref fields in code that knows nothing of them: any `ModelAdmin`, and snapshots of rows."""

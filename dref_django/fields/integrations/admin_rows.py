@@ -12,6 +12,7 @@ from django.http import HttpRequest
 from django.utils.datastructures import MultiValueDict
 from django.utils.translation import ngettext
 
+from dref_django.core.patches import patch
 from dref_django.fields.registry import ref_fields
 
 _OF_A_FORMSET: Final = r"\d+-|__prefix__-|(?:TOTAL|INITIAL|MIN_NUM|MAX_NUM)_FORMS$|\w+-open$"
@@ -97,7 +98,7 @@ def _show_posted_inline_rows(formset: Any) -> None:
     """Makes an inline take the title and the links of each posted form from the form's own row."""
     posted = [None if form.instance._state.adding else form.instance for form in formset.initial_forms]
     if posted != list(formset.get_queryset())[: len(posted)]:
-        formset.get_queryset = lambda: posted
+        patch(formset, "get_queryset", lambda _: lambda: posted)
 
 
 def _deleted_positions(formset: Any) -> list[int]:

@@ -1,11 +1,9 @@
 """Makes `refresh_from_db()` discard what an instance holds of its ref fields."""
 
 from collections.abc import Callable, Iterable
-from functools import wraps
 from typing import Any
 
 from dref_django.backends import scopes
-from dref_django.core.hooks.methods import unwrapped
 from dref_django.fields import row_state
 from dref_django.fields.lifecycle import copies
 from dref_django.fields.registry import ref_fields
@@ -14,10 +12,8 @@ from dref_django.fields.rows import handed_out, linked_copies, row_origin
 lazy from dref_django.fields.definitions import DRefField
 
 
-def wrap_refresh_from_db(model: Any) -> Callable[..., Any]:
-    refresh = unwrapped(model, "refresh_from_db")
+def wrap_refresh_from_db(refresh: Callable[..., Any]) -> Callable[..., Any]:
 
-    @wraps(model.refresh_from_db)
     def refresh_from_db(self: Any, *args: Any, **kwargs: Any) -> Any:
         names = _fields_argument(*args, **kwargs)
         named = [field for field in ref_fields(type(self)) if field.name in (names or ())]

@@ -6,12 +6,13 @@ don't need the backend.
 
 import sys
 from collections.abc import Iterator
-from functools import cache, wraps
 from importlib import import_module
 from typing import Any, Final
 
 from django.core import serializers
 from django.db import models
+
+from dref_django.core.patches import patch
 
 from . import WithRefs, dumped_fields
 
@@ -24,13 +25,13 @@ _OURS: Final = {
 """For each serializer module of Django, our module that extends it. Other formats may not read our values back."""
 
 
-@cache
 def install() -> None:
     """Wraps Django's `serializers.serialize()`, so that `dumpdata` adds ref fields to a project's own serializers."""
     # Whatever the settings say, because `register_serializer()` can be called at any time.
-    original = serializers.serialize
+    patch(serializers, "serialize", _with_refs_in_dumps)
 
-    @wraps(original)
+
+def _with_refs_in_dumps(original: Any) -> Any:
     def serialize(format: str, queryset: Any, **options: Any) -> Any:  # noqa: A002 -- Django's name
         is_dump = "object_count" in options and isinstance(queryset, Iterator)  # only `dumpdata` passes both
         if not is_dump:
@@ -46,7 +47,7 @@ def install() -> None:
         extended.serialize(queryset, **options)
         return extended.getvalue()
 
-    vars(serializers)["serialize"] = serialize
+    return serialize
 
 
 def _with_warning(format_name: str, rows: Iterator[models.Model]) -> Iterator[models.Model]:

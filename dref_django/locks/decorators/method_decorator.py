@@ -7,12 +7,11 @@ signature of the unbound method for that partial, so it lists a `self` that the 
 import inspect
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
-_FRAMEWORKS: Final = ("django.", "rest_framework.")
-"""The prefixes of the frameworks' modules, whose methods many unrelated views inherit."""
+from dref_django.core import neighbours
 
 
 def is_dummy(function: object) -> bool:
@@ -63,10 +62,11 @@ def dotted_path(function: Callable[..., Any]) -> str:
     A method that a view inherits from Django is named after the decorated class. Else all views would share one lock.
     """
     instance = instance_of(function)
-    if instance is not None and function.__module__.startswith(_FRAMEWORKS):
+    frameworks = tuple(neighbours.view_packages)
+    if instance is not None and function.__module__.startswith(frameworks):
         for owner in reversed(type(instance).__mro__):
             method = vars(owner).get(function.__name__)
-            if method is None or owner.__module__.startswith(_FRAMEWORKS):
+            if method is None or owner.__module__.startswith(frameworks):
                 continue
             if inspect.unwrap(method) is inspect.unwrap(function):
                 return f"{owner.__module__}.{owner.__qualname__}.{function.__name__}"

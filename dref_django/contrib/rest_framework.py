@@ -6,10 +6,11 @@ from contextlib import suppress
 from copy import copy
 from datetime import date, time
 from decimal import Decimal
-from functools import cache, wraps
+from functools import cache
 from types import MemberDescriptorType
 from typing import Any
 
+from django.apps import apps
 from django.core.exceptions import ObjectDoesNotExist, SynchronousOnlyOperation
 from django.db.models import Model
 from django.template import Context, Engine, Template
@@ -20,6 +21,7 @@ from rest_framework.utils.encoders import JSONEncoder
 from rest_framework.utils.html import is_html_input
 
 from dref_django.core.errors.caught_errors import raise_if_fatal
+from dref_django.core.patches import patch
 from dref_django.exceptions import DRefError, Unavailable
 from dref_django.fields.definitions import DRefCounterField, DRefField
 from dref_django.fields.row_state import UnsavedRow
@@ -269,20 +271,22 @@ def _is_json(text: str) -> bool:
     return True
 
 
-@cache
-def register() -> None:
+def ref_fields_ready() -> None:
     """Makes REST framework's `ModelSerializer` support ref fields, and its other fields get their values."""
-    mapping = serializers.ModelSerializer.serializer_field_mapping
+    if apps.is_installed("rest_framework"):
+        patch(serializers.ModelSerializer, "serializer_field_mapping", _with_ref_fields)
+        patch(serializers.Field, "get_attribute", _with_values)
+
+
+def _with_ref_fields(mapping: dict[type, type]) -> dict[type, type]:
     mapping[DRefCounterField] = CounterField
     mapping.setdefault(DRefField, RefField)
-    _wrap_get_attribute()
+    return mapping
 
 
-def _wrap_get_attribute() -> None:
+def _with_values(original: Any) -> Any:
     """Gives every serializer field the value of a row's ref, so that one that the project declares works too."""
-    original = serializers.Field.get_attribute
 
-    @wraps(original)
     def get_attribute(self: Any, instance: Any) -> Any:
         found = original(self, instance)
         if not isinstance(found, RowRef):
@@ -293,4 +297,4 @@ def _wrap_get_attribute() -> None:
             self.grouped_choices = {"": "--------", **self.grouped_choices}
         return value
 
-    serializers.Field.get_attribute = get_attribute
+    return get_attribute

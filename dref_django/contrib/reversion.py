@@ -4,27 +4,23 @@ That package loads and saves a version exactly as `loaddata` does a fixture, and
 """
 
 from contextvars import ContextVar
-from functools import cache, wraps
 from typing import Any, Final
 
 from django.apps import apps
 from django.db import models
 
+from dref_django.core.patches import patch
 from dref_django.fields import row_state
 
 _is_reverting: Final = ContextVar("dref_is_reverting", default=False)
 
 
-@cache
-def install() -> None:
+def ref_field_added() -> None:
     if apps.is_installed("reversion"):
-        apps.lazy_model_operation(_wrap, ("reversion", "version"))
+        apps.lazy_model_operation(lambda model: patch(model, "revert", _noting_revert), ("reversion", "version"))
 
 
-def _wrap(version_model: Any) -> None:
-    original = version_model.revert
-
-    @wraps(original)
+def _noting_revert(original: Any) -> Any:
     def revert(*args: Any, **kwargs: Any) -> Any:
         token = _is_reverting.set(True)
         try:
@@ -32,11 +28,11 @@ def _wrap(version_model: Any) -> None:
         finally:
             _is_reverting.reset(token)
 
-    version_model.revert = revert
+    return revert
 
 
-def drop_old_values(row: models.Model, using: str) -> None:
-    """Removes assigned ref values from an existing row while django-reversion reverts it. Call it before a raw save.
+def before_raw_save(row: models.Model, using: str) -> None:
+    """Removes assigned ref values from an existing row while django-reversion reverts it.
 
     A deleted row that is recovered keeps the values that django-reversion has saved, since its refs are gone.
     """

@@ -7,16 +7,16 @@ one with which the editor was opened.
 from collections.abc import Iterator
 from typing import Any
 
+from dref_django.core.patches import patch
 from dref_django.fields import row_state
 from dref_django.fields.editing.bound_fields import conflict_name, hides_value, was_withheld
 from dref_django.fields.row_state import Edited, Saved, Staged
 
 
-def follow_autosaves(form: Any, name: str) -> None:
+def form_field_bound(form: Any, name: str) -> None:
     """Adds the field's hidden inputs to those that Wagtail's script updates. Does nothing for a form of other code."""
-    others = getattr(form, "get_field_updates_for_resave", None)
-    if others is not None:
-        form.get_field_updates_for_resave = lambda: [*others(), *_updates(form, name)]
+    if hasattr(form, "get_field_updates_for_resave"):
+        patch(form, "get_field_updates_for_resave", lambda others: lambda: [*others(), *_updates(form, name)])
 
 
 def _updates(form: Any, name: str) -> Iterator[tuple[str, str]]:

@@ -9,8 +9,10 @@ from typing import Any, Final
 
 from django.core.exceptions import ValidationError
 from django.db import models
+from import_export.widgets import CharWidget, Widget
 
 from dref_django.core.codecs.scalars import real_class
+from dref_django.core.patches import patch
 from dref_django.fields.plain_values import MISFIT
 from dref_django.inputs.records import without_none
 lazy from dref_django.fields.definitions import DRefField
@@ -28,26 +30,31 @@ _COLUMNS: Final[dict[object, str]] = {
 """By a value's type: the kind of column whose widget it gets."""
 
 
-def install() -> None:
-    """Registers the widgets if the project has imported django-import-export, which needn't be an installed app.
+def field_inspected() -> None:
+    """Registers the widgets. The package needn't be an installed app, and may be imported at any time."""
+    if resource := getattr(sys.modules["import_export.resources"], "ModelResource", None):
+        patch(resource, "get_ref_widget", _widget_method)
+        patch(resource, "WIDGETS_MAP", _with_ref_field)
 
-    A field calls this in `get_internal_type()`, which that package calls just before it looks for a widget.
-    """
-    resource = getattr(sys.modules.get("import_export.resources"), "ModelResource", None)
-    if resource is not None and not hasattr(resource, "get_ref_widget"):
-        resource.get_ref_widget = classmethod(_widget_for)
-        resource.WIDGETS_MAP.setdefault("DRefField", "get_ref_widget")
+
+def _widget_method(_: None) -> Any:
+    return classmethod(_widget_for)
+
+
+def _with_ref_field(widgets: dict[str, Any]) -> dict[str, Any]:
+    widgets.setdefault("DRefField", "get_ref_widget")
+    return widgets
 
 
 def _widget_for(resource: Any, field: DRefField[Any]) -> Any:
     """Returns the widget class of a column of the same type, or else one for JSON."""
     kind, is_optional = without_none(field.value_type)
     if kind is str:
-        return partial(sys.modules["import_export.widgets"].CharWidget, allow_blank=not is_optional)
+        return partial(CharWidget, allow_blank=not is_optional)
     if isinstance(kind, type) and real_class(kind) in _COLUMNS:
         column = _COLUMNS[real_class(kind)]
         return _converting(resource.WIDGETS_MAP[column], column)
-    return partial(_json_widget(), field)
+    return partial(RefWidget, field)
 
 
 @cache
@@ -68,36 +75,30 @@ def _converting(widget: Any, column: str) -> Any:
     return type(widget.__name__, (widget,), {"clean": clean})
 
 
-@cache
-def _json_widget() -> type:
-    from import_export.widgets import Widget
+class RefWidget(Widget):  # type: ignore[misc]
+    """Writes a value as JSON, and reads it with its type. A string needs quotes only if it looks like JSON."""
 
-    class RefWidget(Widget):  # type: ignore[misc]
-        """Writes a value as JSON, and reads it with its type. A string needs quotes only if it looks like JSON."""
+    def __init__(self, field: DRefField[Any], **options: Any) -> None:
+        super().__init__(**options)
+        self._values = field.plain_values
 
-        def __init__(self, field: DRefField[Any], **options: Any) -> None:
-            super().__init__(**options)
-            self._values = field.plain_values
+    def clean(self, value: Any, row: Any = None, **kwargs: Any) -> Any:
+        if value in (None, ""):
+            return None
+        try:
+            if _begins_like_json(value):
+                json.loads(value)  # a field without a type would store a mistyped dict as a string
+            return self._values.read(value)
+        except MISFIT as error:
+            raise ValueError(str(error)) from error  # the package reports it as an invalid cell
 
-        def clean(self, value: Any, row: Any = None, **kwargs: Any) -> Any:
-            if value in (None, ""):
-                return None
-            try:
-                if _begins_like_json(value):
-                    json.loads(value)  # a field without a type would store a mistyped dict as a string
-                return self._values.read(value)
-            except MISFIT as error:
-                raise ValueError(str(error)) from error  # the package reports it as an invalid cell
-
-        def render(self, value: Any, obj: Any = None, **kwargs: Any) -> str:
-            if value is None:
-                return ""
-            plain = self._values.dumped(value)
-            if isinstance(plain, str) and not _begins_like_json(plain):
-                return plain
-            return json.dumps(plain, ensure_ascii=False)
-
-    return RefWidget
+    def render(self, value: Any, obj: Any = None, **kwargs: Any) -> str:
+        if value is None:
+            return ""
+        plain = self._values.dumped(value)
+        if isinstance(plain, str) and not _begins_like_json(plain):
+            return plain
+        return json.dumps(plain, ensure_ascii=False)
 
 
 def _begins_like_json(cell: Any) -> bool:

@@ -1,22 +1,21 @@
 """Reports ref fields that django-clone would reset to their defaults, because it copies only columns."""
 
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 from django.core import checks
 from django.db import models
+from model_clone.mixin import CloneMixin
 
 from dref_django.fields.registry import ref_fields
 
 
 def check_model(model: Any) -> Iterator[checks.CheckMessage]:
     """Checks a model that has `CloneMixin`, and the related models without it whose rows its clones include."""
-    mixin = getattr(sys.modules.get("model_clone.mixin"), "CloneMixin", None)
-    if mixin is None or not issubclass(model, mixin):
+    if not issubclass(model, CloneMixin):
         return
     own = [name for name in _editable(model) if _is_chosen(model, "fields", name, by_default=True)]
-    if own and model.make_clone is mixin.make_clone:
+    if own and model.make_clone is CloneMixin.make_clone:
         values = ", ".join(f'"{name}": self.{name}.loaded' for name in own)
         hint = (
             "To copy the values, add `def make_clone(self, attrs=None, *args, **kwargs): return super().make_clone("
@@ -25,7 +24,7 @@ def check_model(model: Any) -> Iterator[checks.CheckMessage]:
         )
         yield _error(model, own, hint)
     for related in dict.fromkeys(_cloned_models(model)):
-        if not issubclass(related, mixin) and (names := _editable(related)):
+        if not issubclass(related, CloneMixin) and (names := _editable(related)):
             yield _error(related, names, f"{model._meta.label} clones its rows. Add CloneMixin to {related.__name__}.")
 
 

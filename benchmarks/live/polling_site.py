@@ -65,7 +65,7 @@ def _add_views() -> None:
     from django.urls import include, path
 
     from dref_django import track
-    from dref_django.tracking import connected
+    from dref_django.tracking import open_connections
 
     track(Group, live=["name"])
     templates = {way: engines["django"].from_string(source) for way, source in TEMPLATES.items()}
@@ -87,6 +87,6 @@ def _add_views() -> None:
     def cost(request: Any) -> HttpResponse:
         return JsonResponse({"seconds": time.process_time(), "queries": queries})
 
-    connected.wrap_all(count)
+    open_connections.wrap_all(count)
     urlpatterns.extend([path("in", sign_in), path("cost", cost), path("<way>/<int:size>", page)])
     urlpatterns.append(path("dref/", include("dref_django.urls")))

@@ -82,9 +82,9 @@ class Contender:
         return (self.cost()[1] - before) / self.size
 
     async def _client(self) -> LeanClient:
-        from dref_django.live.access import signed_rights
+        from dref_django.live.access import watch_tokens
 
-        token = signed_rights.issue(CLOCK, self.using, signed_rights.ANYBODY)
+        token = watch_tokens.issue(CLOCK, self.using, watch_tokens.ANYBODY)
         client = await connect(self._port, [CLOCK], {CLOCK: token})
         await until(client, lambda: CLOCK in client.texts, PATIENCE)
         return client

@@ -7,7 +7,7 @@ from django.conf import settings
 from django.urls import get_resolver
 
 from dref_django.backends.base import Backend
-from dref_django.backends.support import lack_of
+from dref_django.backends.server_commands import lack_of
 from dref_django.core.commands import Take, Window
 from dref_django.core.names import grouped
 

@@ -6,7 +6,7 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.flows import pages
 from dref_django.backends.idempotency import new_idempotency_key
-from dref_django.backends.support import lack_of
+from dref_django.backends.server_commands import lack_of
 from dref_django.core.commands import Append, Read, Scan
 from dref_django.core.names import grouped
 

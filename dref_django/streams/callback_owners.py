@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from types import MethodType
 from typing import Any
 
-from dref_django.core.concurrency.clients import current_clients, reuse_clients
-from dref_django.core.concurrency.leftovers import reset_thread
+from dref_django.core.concurrency.shared_clients import current_clients, reuse_clients
+from dref_django.core.concurrency.thread_state import reset_thread
 
 _last_owner: Callable[[], object] | None = None
 _context = Context()

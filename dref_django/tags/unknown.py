@@ -6,7 +6,7 @@ from dref_django.refs.in_templates import live_value
 from dref_django.refs.unknown import Unknown, leave_out
 lazy from dref_django.refs.ref import DRef
 
-from .rights import shown_context
+from .tokens import shown_context
 
 
 def value_to_show(ref: DRef[Any]) -> Any:

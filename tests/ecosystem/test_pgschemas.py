@@ -21,8 +21,8 @@ django.setup()
 from django.contrib.auth.models import Group, User
 from django.db import connection
 from dref_django import track
-from dref_django.live.access.rights_check import watchable
-from dref_django.live.access.signed_rights import HeldRights
+from dref_django.live.access.watch_check import watchable
+from dref_django.live.access.watch_tokens import HeldTokens
 from dref_django.live.policy import Policy
 from tests.live.client import Person
 
@@ -34,7 +34,7 @@ connection.close()
 track(User, live=["first_name"])
 track(Group, live=["name"])
 names = ["dref.column:auth.user.1.first_name", "dref.column:auth.group.1.name"]
-print(*asyncio.run(watchable(Policy(), HeldRights(Policy(), "default", None), Person(), names)))
+print(*asyncio.run(watchable(Policy(), HeldTokens(Policy(), "default", None), Person(), names)))
 """
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from dref_django import DRef, watch
 from dref_django.core import event_loop
-from dref_django.streams import recent
+from dref_django.streams import recent_reads
 from dref_django.streams.buffer import Buffer
 from dref_django.streams.change import RawChange
 from dref_django.testing import ManualClock, isolate
@@ -135,9 +135,9 @@ def test_forked_child_does_not_repeat_a_change_that_its_parent_has_handled():
 
 
 def test_names_that_were_written_are_not_remembered_without_bound():
-    names = recent.RecentNames()
+    names = recent_reads.RecentNames()
     read = names.begin_read()
-    for number in range(recent.MAX_NAMES + 1):
+    for number in range(recent_reads.MAX_NAMES + 1):
         assert not names.outdates("another", read)
         names.note(str(number))
     assert names.outdates("another", read)

@@ -80,8 +80,8 @@ class TestLostConnections:
         assert "ERROR" not in caplog.text
 
     def test_values_that_no_page_shows_stay_cached_until_the_outage_ends(self, beating, monkeypatch):
-        monkeypatch.setattr("dref_django.streams.shown.FEW", 0)
-        monkeypatch.setattr("dref_django.streams.shown.MAX_HEARTBEATS", 1)
+        monkeypatch.setattr("dref_django.streams.shown_rows.FEW", 0)
+        monkeypatch.setattr("dref_django.streams.shown_rows.MAX_HEARTBEATS", 1)
         hub = get_hub(beating)
         for name in ("shown", "other"):
             hub.keep_near(name).result(PATIENCE)

@@ -9,7 +9,7 @@ import pytest
 
 from dref_django import Counter, DRef, Flag
 from dref_django.core.commands import Notice, Patch, Splice, Write
-from dref_django.streams import hub, recent
+from dref_django.streams import hub, recent_reads
 from dref_django.streams.cache_entry import CacheEntry, NearValue
 from dref_django.streams.near_cache import NearCache
 from dref_django.testing import ManualClock
@@ -269,15 +269,15 @@ def test_late_reply_to_another_thread_does_not_take_the_copy_back(line, is_read)
 
 
 def test_last_known_values_expire_and_take_bounded_room():
-    values = recent.LastKnownValues()
+    values = recent_reads.LastKnownValues()
     values.put("brief", 1, 10_000_000, now=0)
-    values.put("large", bytes(recent.MAX_VALUE_SIZE + 1), None, now=0)
+    values.put("large", bytes(recent_reads.MAX_VALUE_SIZE + 1), None, now=0)
     assert [values.get("brief", 9), values.get("brief", 10), values.get("large", 0)] == [1, None, None]
     values.put("old", 1, None, now=0, version=7)
-    per_generation = recent.GENERATION_SIZE // recent.MAX_VALUE_SIZE
+    per_generation = recent_reads.GENERATION_SIZE // recent_reads.MAX_VALUE_SIZE
     for generation, expected in enumerate([(True, 1, 7), (False, None, None)]):
         for number in range(per_generation):
-            values.put(f"{generation}.{number}", bytes(recent.MAX_VALUE_SIZE), None, now=0)
+            values.put(f"{generation}.{number}", bytes(recent_reads.MAX_VALUE_SIZE), None, now=0)
         assert ("old" in values, values.get("old", 0), values.version("old")) == expected
 
 

@@ -24,7 +24,7 @@ from dref_django.refs.internal import label_of
 from dref_django.refs.ref import ref_for
 from dref_django.rollouts.flag import ROLLOUTS, running_rollout
 from dref_django.tags.elements import carried
-from dref_django.tags.rights import showing
+from dref_django.tags.tokens import showing
 
 from .labels import setting_labels
 

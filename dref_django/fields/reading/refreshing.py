@@ -8,7 +8,7 @@ from dref_django.fields import row_state
 from dref_django.fields.lifecycle import copies
 from dref_django.fields.registry import ref_fields
 from dref_django.fields.row_state import CACHE
-from dref_django.fields.rows import handed_out, linked_copies, row_origin
+from dref_django.fields.rows import in_place_changes, linked_copies, row_origin
 lazy from dref_django.fields.definitions import DRefField
 
 
@@ -33,7 +33,7 @@ def wrap_refresh_from_db(refresh: Callable[..., Any]) -> Callable[..., Any]:
             if self._state.db is not None:
                 scopes.current.record(self, self._state.db)
             row_origin.record(self, self._state.db)
-            handed_out.forget(self)
+            in_place_changes.forget(self)
         for field in named:
             _refresh_field(self, field)
         # Forget the values whichever fields were named: that costs one read at most.
@@ -60,7 +60,7 @@ def _is_own(row: Any, field: DRefField[Any]) -> bool:
 
 
 def _refresh_field(row: Any, field: DRefField[Any]) -> None:
-    handed_out.forget(row, field.name)
+    in_place_changes.forget(row, field.name)
     row_state.note_change(row)
     if not _is_own(row, field):  # the other fields still come from the former row
         stored = linked_copies.unlinked_copy(row)

@@ -1,1 +1,1 @@
-"""Decides who a page's visitor is, and what they may watch. Begin with `rights_check.py`, which asks the policy."""
+"""Decides who a page's visitor is, and what they may watch. Begin with `watch_check.py`, which asks the policy."""

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from dref_django.live.access.signed_rights import HeldRights
+from dref_django.live.access.watch_tokens import HeldTokens
 from dref_django.live.protocol import wire
 from dref_django.live.rendering import filters
 from dref_django.live.rendering.parts import Part, paths_of, steps_of, whole_of
@@ -53,7 +53,7 @@ class Spellings:
         self._counts: Counter[_Target] = Counter()
         self._path_size = 0
 
-    def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
+    def admit(self, keys: Iterable[str], held: HeldTokens, user: Any) -> list[str]:
         """Counts newly watched names against a live page's limits, and returns the names that it rejects.
 
         The policy must have allowed all `keys`. A name with a watch token, even an expired one, is never rejected.

@@ -91,7 +91,7 @@ def test_page_renews_from_its_first_address_after_a_script_has_changed_it(site, 
 
 
 def test_personal_token_is_renewed_before_it_expires(site, chrome, now, monkeypatch):
-    monkeypatch.setattr("dref_django.tags.rights.signed_rights.personal_renewal", lambda: 0.3)
+    monkeypatch.setattr("dref_django.tags.tokens.watch_tokens.personal_renewal", lambda: 0.3)
     site.body = '{% dref changed id="n" %}'
     site.before = lambda request: request.session.update({"cart": 1})
     with chrome.page() as page:

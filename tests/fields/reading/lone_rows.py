@@ -3,7 +3,7 @@
 from django.template import Context, Template
 
 from dref_django.core.commands import Add, Write
-from dref_django.streams import shown
+from dref_django.streams import shown_rows
 from dref_django.streams.hub import get_hub
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -18,7 +18,7 @@ def is_watched(backend, ref):
     return entry is not None and entry.near is not None
 
 
-def change_elsewhere(backend, ref, times=shown.MAX_CHANGES, data=None):
+def change_elsewhere(backend, ref, times=shown_rows.MAX_CHANGES, data=None):
     """Returns when this process has been notified of the changes, or has stopped watching."""
     for _ in range(times):
         (reply,) = backend.execute([Add(ref.name, 1) if data is None else Write(ref.name, data)])

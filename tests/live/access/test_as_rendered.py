@@ -9,7 +9,7 @@ from django.contrib.auth.models import AnonymousUser, User
 from django.template import engines
 
 from dref_django import Counter, DRef, Flag, Log, Presence, Series
-from dref_django.live.access.signed_rights import HeldRights
+from dref_django.live.access.watch_tokens import HeldTokens
 from dref_django.live.policy import AsRendered
 from dref_django.live.protocol.wire import ALIAS_SEPARATOR
 from dref_django.testing import isolate
@@ -268,7 +268,7 @@ async def test_default_policy_neither_gives_nor_takes_rights(settings):
 
 async def test_rights_for_names_that_are_not_watched_do_not_pile_up():
     rights = await SiteVisitor().open(VIEWS + '{% dref "test.other" %}')
-    held = HeldRights(AsRendered(), "default", None)
+    held = HeldTokens(AsRendered(), "default", None)
     held.add(rights)
     held.keep(["test.views"])
     assert held.valid(AnonymousUser(), rights) == {"test.views"}

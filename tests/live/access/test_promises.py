@@ -9,7 +9,7 @@ from django.contrib.sessions.backends.db import SessionStore
 
 from dref_django.asgi import get_asgi_application
 from dref_django.backends import scopes
-from dref_django.live.access.signed_rights import HeldRights, holder_of, issue
+from dref_django.live.access.watch_tokens import HeldTokens, holder_of, issue
 from dref_django.live.policy import AsRendered
 from dref_django.live.settings import configured
 from tests.live.client import Client, Refused
@@ -47,7 +47,7 @@ async def test_user_of_a_token_who_is_deleted_loses_the_rights_with_the_next_rec
 
 def holding(user):
     """The rights of a page that was rendered for the user of a token, who has no session."""
-    rights = HeldRights(AsRendered(), "default", None)
+    rights = HeldTokens(AsRendered(), "default", None)
     rights.add({"test.views": issue("test.views", "default", holder_of(user, None))})
     return rights
 
@@ -83,7 +83,7 @@ def test_right_of_a_tokens_user_holds_in_their_tenant_only():
 
     def valid_in(tenant):
         scopes.of_page.set(tenant)
-        rights = HeldRights(AsRendered(), "default", None)
+        rights = HeldTokens(AsRendered(), "default", None)
         rights.add({"test.views": right})
         return rights.valid(User(pk=1), ["test.views"])
 

@@ -1,15 +1,15 @@
 """Promises of SECURITY.md about live columns. tests/ecosystem has them with the real django-tenants."""
 
 from dref_django.backends import scopes
-from dref_django.live.access import rights_check
+from dref_django.live.access import watch_check
 from tests.live.client import Client
 
 
 async def test_page_may_watch_only_the_rows_of_its_own_tenants_schema(database, monkeypatch):
     monkeypatch.setattr(scopes.current, "database", "default")
-    monkeypatch.setattr(rights_check, "schema_now", lambda alias: "acme")
+    monkeypatch.setattr(watch_check, "schema_now", lambda alias: "acme")
     own, *others = [f"dref.column:{place}/desk.ticket.1.stock" for place in ("desk@acme", "desk@other", "desk")]
-    assert await rights_check._closed_columns([own]) == set()
+    assert await watch_check._closed_columns([own]) == set()
     async with Client() as client:
         await client.expect("hello")
         for name in others:

@@ -7,7 +7,7 @@ from django.contrib.auth.models import User
 from django.template import Context, Template, engines
 from django.utils.translation import gettext
 
-from dref_django.live.access.signed_rights import HeldRights
+from dref_django.live.access.watch_tokens import HeldTokens
 from dref_django.live.policy import AsRendered
 from tests.live.columns.pages import Element
 from tests.live.columns.saved_rows import saved
@@ -56,7 +56,7 @@ def test_context_that_is_rendered_again_forgets_its_visitor(rf, settings):
     for user in users:
         request.user = user
         element = Element(template.render(context))
-        held = HeldRights(AsRendered(), "default", None)
+        held = HeldTokens(AsRendered(), "default", None)
         held.add({element.key: element.attributes["data-right"]})
         assert [each for each in users if held.valid(each, [element.key])] == [user]
 

@@ -12,7 +12,7 @@ from django.test.utils import CaptureQueriesContext
 
 from dref_django import track
 from dref_django.backends.missing import is_for_pages
-from dref_django.backends.tenancy import is_shared
+from dref_django.backends.scopes import is_shared
 from dref_django.live.delivery import column_reader
 from dref_django.live.sources.columns import cell_of
 from tests.live.columns.pages import ALIAS, Element

@@ -13,14 +13,15 @@ import dref_django as dref
 from dref_django import backends
 from dref_django.fields import DRefCounterField
 from dref_django.signals import ChangeSignal
-from dref_django.streams import callbacks, hub, recent, shown
+from dref_django.streams import callbacks, hub, recent_reads, shown_rows
 
 from . import scheduler
 from .checks import Checks, Watch
 from .network import RemoteBackend
 
 LATENCY = 0.005
-hub.NEAR_LIMIT = shown.MAX_CHANGES = recent.MAX_NAMES = callbacks.TURN = 2  # so that a few steps reach these limits
+# So that a few steps reach these limits.
+hub.NEAR_LIMIT = shown_rows.MAX_CHANGES = recent_reads.MAX_NAMES = callbacks.TURN = 2
 
 
 class Article(models.Model):  # noqa: DJ008

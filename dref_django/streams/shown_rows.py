@@ -12,7 +12,7 @@ from dref_django.core.commands import Notice
 
 from .cache_entry import UNUSED, CacheEntry, Released
 from .near_cache import NearCache
-from .recent import is_small
+from .recent_reads import is_small
 
 MAX_CHANGES: Final = 4
 MAX_HEARTBEATS: Final = 20

@@ -20,8 +20,9 @@ def articles(request: HttpRequest) -> HttpResponse:
     """One query for each list, and one round trip per ref field."""
     _make_up_readers()
     shown = max(refs.articles_shown.get(), 1)
-    ranking = Article.objects.order_by("-score", "pk")[:shown]  # type: ignore[misc]
-    return page(request, "articles", articles=Article.objects.order_by("pk")[:shown], ranking=ranking)
+    rows = Article.objects.all()  # type: ignore[misc]
+    ranking = rows.order_by("-score", "pk")[:shown]
+    return page(request, "articles", articles=rows.order_by("pk")[:shown], ranking=ranking)
 
 
 @require_POST

@@ -9,7 +9,7 @@ import sys
 from tests.compatibility import ROOT, run
 
 TESTS = [
-    "tests/backends/conformance/test_own_backends.py",
+    "tests/testing/conformance/test_own_backends.py",
     "tests/backends/postgres/test_disconnects.py",
     "tests/backends/postgres/test_ended_sessions.py",
     "tests/backends/postgres/test_event_loops.py",
@@ -18,14 +18,15 @@ TESTS = [
     "tests/backends/postgres/test_listener.py",
     "tests/backends/postgres/test_shared_statements.py",
     "tests/backends/postgres/test_waiting.py",
-    "tests/backends/raft/portable",
+    "tests/backends/raft/test_loopback_port.py",
+    "tests/backends/raft/test_processes.py",
     "tests/locks/test_async_code.py",
     "tests/locks/test_cancellation.py",
     "tests/locks/test_election.py",
-    "tests/locks/test_handover.py",
+    "tests/locks/leases/test_handover.py",
     "tests/locks/test_loss.py",
     "tests/locks/test_once.py",
-    "tests/locks/test_renewal.py",
+    "tests/locks/leases/test_renewal.py",
     "tests/locks/test_semaphore.py",
     "tests/project/test_posix_names.py",
     "tests/project/test_windows_differences.py",

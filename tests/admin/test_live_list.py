@@ -13,7 +13,7 @@ from django.utils import translation
 
 from dref_django.admin import LiveListMixin
 from dref_django.tags.mistakes import warn_once
-from tests.templatetags.blocks import REFRESH, states
+from tests.tags.blocks import REFRESH, states
 
 pytestmark = pytest.mark.django_db
 

@@ -1,6 +1,6 @@
 """Each main use once on PostgreSQL and on three raft nodes, so that `make test` notices if one fails there.
 
-`make matrix` runs every feature's tests on these backends. The crashes are in `tests/lock_faults`.
+`make matrix` runs every feature's tests on these backends. The crashes are in `tests/faults/locks`.
 """
 
 from dataclasses import replace

@@ -21,8 +21,8 @@ from dref_django.asgi import get_asgi_application
 from dref_django.backends import scopes
 from tests.ecosystem.customers.models import Client as Tenant
 from tests.live.client import TIMEOUT, Client
-from tests.live.columns.pages import Element
 from tests.live.polling.client import Poller
+from tests.live.sources.columns.pages import Element
 
 TENANTS = ("north", "south")
 NAMES = [f"dref.column:{place}auth.user.1.first_name" for place in ("", "@public/", "@north/", "@south/")]

@@ -17,7 +17,7 @@ from dref_django.asgi import get_asgi_application
 from tests.ecosystem.customers.models import Client as Tenant
 from tests.live.client import Client
 from tests.live.polling.client import Poller
-from tests.templatetags.blocks import render, states
+from tests.tags.blocks import render, states
 
 HOST = "north.example"
 

@@ -23,7 +23,7 @@ from model_utils import FieldTracker
 from timezone_field import TimeZoneField
 from dref_django import track
 from tests.live.client import Client, Person
-from tests.live.columns.pages import render, run
+from tests.live.sources.columns.pages import render, run
 
 Size = models.IntegerChoices("Size", "SMALL LARGE")
 

@@ -36,7 +36,7 @@ from django.contrib.auth.models import Group
 from django.core.management import call_command
 from dref_django import track
 from tests.live.client import Client, Person
-from tests.live.columns.pages import render, run
+from tests.live.sources.columns.pages import render, run
 
 call_command("migrate", verbosity=0)
 track(Group, live=["name"])

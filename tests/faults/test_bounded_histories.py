@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from dref_django import Counter, OutcomeUnknown, Unavailable
-from tests.linearizability import Recorder, Ref, check
+from tests.faults.linearizability import Recorder, Ref, check
 from tests.support.bounded_calls import add_within
 from tests.support.effort import THOROUGH
 from tests.support.patience import PATIENCE

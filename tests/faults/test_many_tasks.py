@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from dref_django import Counter, DRef, OutcomeUnknown, lock
-from tests.linearizability import Recorder, Ref, check
+from tests.faults.linearizability import Recorder, Ref, check
 from tests.support.bounded_calls import aadd_within
 from tests.support.crowd import play
 from tests.support.patience import FOR_EVER, PATIENCE

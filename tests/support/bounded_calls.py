@@ -1,7 +1,7 @@
 """Calls with `floor=` or `ceiling=`, as the operation `add_within` of the linearizability checker's `Ref`."""
 
 from dref_django import OutOfBounds
-from tests.linearizability.models import refused_at
+from tests.faults.linearizability.models import refused_at
 
 
 def add_within(counter, amount, bound):

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from dref_django import Counter, DRef
 from dref_django.backends.settings import DEFAULT_ALIAS
-from tests.linearizability import Recorder
+from tests.faults.linearizability import Recorder
 from tests.support.bounded_calls import add_within
 from tests.support.forked import Python, module
 from tests.support.patience import PATIENCE

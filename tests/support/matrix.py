@@ -14,7 +14,9 @@ FIRST = {"memory", "redis"}
 FURTHER = {"postgres", "raft", "nodes", "cluster", "sharded"}
 CLUSTERS = {"nodes", "cluster", "sharded"}
 """Tests start these themselves, which needs POSIX."""
-ABOUT_BACKENDS = [Path(__file__).parents[1] / folder for folder in ("backends", "lock_faults", "releases")]
+ABOUT_BACKENDS = [
+    Path(__file__).parents[1] / folder for folder in ("backends", "faults/locks", "releases", "testing/conformance")
+]
 """In these folders the backend is what is tested, so that nothing is a repeat."""
 
 

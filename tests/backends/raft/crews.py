@@ -14,8 +14,8 @@ from dref_django import DRef, DRefError, lock
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from tests.backends.raft.clusters import Cluster
-from tests.linearizability import Recorder, Ref, check
-from tests.lock_faults.passages import Passage, faults
+from tests.faults.linearizability import Recorder, Ref, check
+from tests.faults.locks.passages import Passage, faults
 from tests.support.crowd import play
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE

@@ -19,7 +19,7 @@ from dref_django.backends.raft.transport import peer_process
 from dref_django.backends.raft.transport.peer_process import PeerProcess
 from tests.backends.raft.clusters import Cluster
 from tests.backends.raft.pidfds import needs_pidfds
-from tests.lock_faults.holders import Holder
+from tests.faults.locks.holders import Holder
 from tests.support.patience import FOR_EVER, PATIENCE
 
 TTL = 600.0

@@ -6,7 +6,7 @@ import random
 
 from dref_django import Counter
 from dref_django.exceptions import OutcomeUnknown, Unavailable
-from tests.linearizability import Recorder, Ref, check
+from tests.faults.linearizability import Recorder, Ref, check
 from tests.support.bounded_calls import aadd_within
 from tests.support.listening import until
 

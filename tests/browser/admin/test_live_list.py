@@ -4,46 +4,32 @@ import os
 import signal
 import sqlite3
 from contextlib import closing
-from urllib.request import urlopen
 
 import pytest
 
 from example_project.people import SUPERUSER
-from example_project.servers.base import Server
 from tests.browser.admin.staff import logged_in
 from tests.browser.blocks.clock import advance, stop_clock
 from tests.browser.demo.accessibility import faults
-from tests.deployments.servers import BIN
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT
+from tests.support.web_site import WebSite
 
 NOTE = "document.querySelector('.dref-list-note').innerText.trim()"
 PAUSED = "paused while rows are selected"
 
 
-class Site(Server):
-    name = "site"
+class Site(WebSite):
     graceful = signal.SIGQUIT
+    command = (
+        "gunicorn tests.browser.admin.admin_site:wsgi() -b 127.0.0.1:{port} --threads 8 --preload --no-control-socket"
+    )
+    ready = "favicon.ico"
 
     def __init__(self, theme, database):
         super().__init__()
         self.database = database
         self.environment = {**os.environ, "PYTHONPATH": str(ROOT), "SITE_THEME": theme, "SITE_DATABASE": str(database)}
-
-    @property
-    def url(self):
-        return f"http://127.0.0.1:{self.port}/"
-
-    def _command(self):
-        options = ["--bind", f"127.0.0.1:{self.port}", "--threads", "8", "--preload", "--no-control-socket"]
-        return [str(BIN / "gunicorn"), "tests.browser.admin.admin_site:wsgi()", *options]
-
-    def _answers(self):
-        try:
-            urlopen(f"http://127.0.0.1:{self.port}/favicon.ico", timeout=PATIENCE).close()
-        except OSError:
-            return False
-        return True
 
     def sql(self, statement, *values):
         with closing(sqlite3.connect(self.database, timeout=PATIENCE)) as connection, connection:

@@ -2,19 +2,15 @@
 
 import json
 import os
-import signal
 import subprocess
 import sys
 from contextlib import closing
-from urllib.request import urlopen
 
 import pytest
 
-from example_project.servers.base import Server
-from tests.deployments.servers import BIN
 from tests.support.kinds import make
-from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT
+from tests.support.web_site import WebSite
 
 SITE = "tests.browser.blocks.auction_site"
 COMMANDS = {
@@ -24,33 +20,12 @@ COMMANDS = {
 COUNT_REFRESHES = 'window.refreshes = 0; document.addEventListener("dref:refresh", () => refreshes++);'
 
 
-class Auction(Server):
-    name = "auction"
-    graceful = signal.SIGTERM
-
+class Auction(WebSite):
     def __init__(self, server, **settings):
         super().__init__()
-        self._server = server
+        self.command = COMMANDS[server]
         self.environment = {**os.environ, "SITE_SETTINGS": json.dumps(settings), "PYTHONPATH": str(ROOT)}
         subprocess.run([sys.executable, "-m", SITE], env=self.environment, check=True)
-
-    @property
-    def url(self):
-        return f"http://127.0.0.1:{self.port}/"
-
-    def get(self, path):
-        urlopen(self.url + path, timeout=PATIENCE).close()  # noqa: S310
-
-    def _command(self):
-        program, *arguments = COMMANDS[self._server].format(port=self.port).split()
-        return [str(BIN / program), *arguments]
-
-    def _answers(self):
-        try:
-            self.get("nothing")
-        except OSError:
-            return False
-        return True
 
 
 @pytest.fixture(params=COMMANDS)

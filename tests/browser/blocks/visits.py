@@ -10,7 +10,7 @@ from dref_django.testing import isolate
 from tests.browser.site import serving
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
-from tests.templatetags.blocks import wait_until_near
+from tests.tags.blocks import wait_until_near
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

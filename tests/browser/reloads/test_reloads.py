@@ -4,20 +4,18 @@ It gets no new value that a reload would deny. While its visitor is allowed, it 
 """
 
 import os
-import signal
 import sqlite3
 import sys
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
-from example_project.servers.base import Server
 from tests.support.anchors import anchors_in
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT, wait_until
 from tests.support.servers import RedisServer
+from tests.support.web_site import WebSite
 
 DIFFERENCES = {
     "default": "changed-default",
@@ -37,14 +35,8 @@ COMMANDS = {
 }
 
 
-class Site(Server):
-    name = "site"
-    graceful = signal.SIGTERM
+class Site(WebSite):
     program = "uvicorn"
-
-    @property
-    def url(self):
-        return f"http://127.0.0.1:{self.port}/"
 
     def _command(self):
         (self.dir / "portal.py").write_text(f"from {__package__}.site import application\napplication = application()")
@@ -54,7 +46,7 @@ class Site(Server):
         return any(line in self.log_tail() for line in ("Uvicorn running", "Listening on"))
 
     def do(self, action):
-        urlopen(f"{self.url}do/{action}/", timeout=PATIENCE).close()  # noqa: S310
+        self.get(f"do/{action}/")
 
     def sql(self, statement):
         with closing(sqlite3.connect(self.dir / "site.db", timeout=PATIENCE)) as database, database:

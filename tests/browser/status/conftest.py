@@ -2,19 +2,16 @@
 
 import json
 import os
-import signal
 from contextlib import ExitStack, closing
 from functools import cache
 from pathlib import Path
 from urllib.parse import urlencode
-from urllib.request import urlopen
 
 import pytest
 
-from example_project.servers.base import Server
-from tests.deployments.servers import BIN
 from tests.support.kinds import make
-from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.patience import FOR_EVER
+from tests.support.web_site import WebSite
 
 LIMITS = {"POLL_INTERVAL": 0.1, "HEARTBEAT": FOR_EVER, "RECHECK": 1}
 TRANSPORTS = {"poll": {"URL": ""}, "events": {"URL": "", "EVENTS_URL": "/dref/events/"}, "websocket": {}}
@@ -42,40 +39,21 @@ document.addEventListener("securitypolicyviolation", (event) => violations.push(
 }"""
 
 
-class Desk(Server):
-    name = "desk"
-    graceful = signal.SIGTERM
+class Desk(WebSite):
+    ready = "ready"
+    command = "uvicorn helpdesk.desk:asgi --factory --port {port} --lifespan off"
 
     def __init__(self, transport, backend):
         super().__init__()
         self.transport = transport
+        if transport == "poll":
+            self.command = "gunicorn helpdesk.desk:wsgi() -b 127.0.0.1:{port} --workers 2 --preload --no-control-socket"
         settings = {"DREF_BACKEND": backend, "DREF_LIVE": LIMITS | TRANSPORTS[transport]}
         self.environment = {**os.environ, "SITE_SETTINGS": json.dumps(settings)}
         self._source = self.dir / "helpdesk" / "desk.py"
         self._source.parent.mkdir()
         self._source.with_name("__init__.py").touch()
         self._source.write_text(Path(__file__).with_name("desk.py").read_text())
-
-    @property
-    def url(self):
-        return f"http://127.0.0.1:{self.port}/"
-
-    def _command(self):
-        if self.transport == "poll":
-            options = f"-b 127.0.0.1:{self.port} --workers 2 --preload --no-control-socket"
-            return [str(BIN / "gunicorn"), "helpdesk.desk:wsgi()", *options.split()]
-        return [str(BIN / "uvicorn"), "helpdesk.desk:asgi", *f"--factory --port {self.port} --lifespan off".split()]
-
-    def _answers(self):
-        try:
-            self.get("ready")
-        except OSError:
-            return False
-        return True
-
-    def get(self, path):
-        with urlopen(self.url + path, timeout=PATIENCE) as response:  # noqa: S310
-            return response.read().decode()
 
     def set_tickets(self, *names):
         """Returns the new version of the counter that the blocks follow."""

@@ -36,7 +36,7 @@ def application():
 
     from dref_django import track
     from dref_django.asgi import get_asgi_application
-    from tests.live.columns.models import LIVE, Ticket
+    from tests.live.sources.columns.models import LIVE, Ticket
 
     def view(request, language):
         context = {"t": Ticket.objects.using(ALIAS).get(), "language": language, "zone": ZONES[language]}

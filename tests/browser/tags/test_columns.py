@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime
@@ -16,15 +15,15 @@ from dref_django import track
 from dref_django.live.rendering.render import EMPTY
 from dref_django.testing import isolate
 from dref_django.tracking import columns
-from example_project.servers.base import Server
 from tests.browser.site import serving
-from tests.live.columns.conftest import database  # noqa: F401
-from tests.live.columns.models import LIVE as COLUMNS
-from tests.live.columns.models import Ticket
-from tests.live.columns.pages import ALIAS
+from tests.live.sources.columns.conftest import database  # noqa: F401
+from tests.live.sources.columns.models import LIVE as COLUMNS
+from tests.live.sources.columns.models import Ticket
+from tests.live.sources.columns.pages import ALIAS
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT, wait_until
+from tests.support.web_site import WebSite
 from tests.tracking.conftest import own_tracking  # noqa: F401
 
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
@@ -47,14 +46,7 @@ window.WebSocket = class extends WebSocket {
 """
 
 
-class Uvicorn(Server):
-    name = "uvicorn"
-    graceful = signal.SIGTERM
-
-    @property
-    def url(self):
-        return f"http://127.0.0.1:{self.port}/"
-
+class Uvicorn(WebSite):
     def _command(self):
         options = ["--factory", "--workers", "2", "--port", str(self.port), "--app-dir", str(ROOT), "--lifespan", "off"]
         patience = ["--timeout-worker-healthcheck", str(int(PATIENCE))]

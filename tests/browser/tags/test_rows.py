@@ -13,9 +13,9 @@ from dref_django.testing import isolate
 from dref_django.tracking import columns
 from tests.browser.site import serving
 from tests.browser.tags.signing_clock import HOUR, now  # noqa: F401
-from tests.live.columns.conftest import database  # noqa: F401
-from tests.live.columns.models import LIVE as COLUMNS
-from tests.live.columns.models import Agent, Ticket
+from tests.live.sources.columns.conftest import database  # noqa: F401
+from tests.live.sources.columns.models import LIVE as COLUMNS
+from tests.live.sources.columns.models import Agent, Ticket
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.tracking.conftest import own_tracking  # noqa: F401

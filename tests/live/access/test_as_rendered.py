@@ -266,7 +266,7 @@ async def test_default_policy_neither_gives_nor_takes_rights(settings):
     assert 'name="test.job"' in visitor.html
 
 
-async def test_rights_for_names_that_are_not_watched_do_not_pile_up():
+async def test_tokens_for_names_that_are_not_watched_do_not_pile_up():
     rights = await SiteVisitor().open(VIEWS + '{% dref "test.other" %}')
     held = HeldTokens(AsRendered(), "default", None)
     held.add(rights)

@@ -12,7 +12,7 @@ from django.template import engines
 from django.urls import include, path
 
 from tests.live.client import TIMEOUT, Client
-from tests.live.columns.pages import ALIAS, Element
+from tests.live.sources.columns.pages import ALIAS, Element
 
 URL = "/dref/poll/"
 HEADERS = {"DRef-Refresh": "poll"}

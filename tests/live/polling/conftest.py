@@ -1,7 +1,7 @@
 import pytest
 
 from dref_django.live.polling import timeouts, watch_list
-from tests.live.columns.conftest import database, tickets_changed  # noqa: F401
+from tests.live.sources.columns.conftest import database, tickets_changed  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.tracking.conftest import own_tracking  # noqa: F401

@@ -13,9 +13,9 @@ from dref_django.core.hooks import current_request
 from dref_django.live.policy import AsyncPolicy
 from dref_django.live.sources import changed
 from tests.live.client import OnlyTest
-from tests.live.columns.models import Ticket
-from tests.live.columns.pages import render, run
 from tests.live.polling.transports import next_of, watching  # noqa: F401
+from tests.live.sources.columns.models import Ticket
+from tests.live.sources.columns.pages import render, run
 
 
 class AsyncOnlyTest(AsyncPolicy):

@@ -5,8 +5,8 @@ import secrets
 from django.contrib.auth.models import User
 from django.test import Client
 
-from tests.live.columns.pages import Element
 from tests.live.polling.client import HEADERS, URL, Poller
+from tests.live.sources.columns.pages import Element
 
 TAG = '{% dref_presence "lobby" %}'
 

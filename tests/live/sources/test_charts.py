@@ -9,7 +9,7 @@ from dref_django.tags.series_charts import series_chart
 from dref_django.testing import isolate
 from tests.live.client import Client
 from tests.series.conftest import NOON, clock_at, series
-from tests.templatetags.charts import lines
+from tests.tags.charts import lines
 
 pytestmark = pytest.mark.asyncio
 NAME = "dref.series:test.revenue?window=3m&step=1m"

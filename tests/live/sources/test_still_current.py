@@ -11,11 +11,11 @@ from django.utils import translation
 from dref_django import DRef, Flag
 from dref_django.live.policy import Policy
 from tests.live.client import Client
-from tests.live.columns.pages import Element
 from tests.live.polling.client import Poller
 from tests.live.polling.conftest import _site  # noqa: F401
 from tests.live.polling.transports import Open, next_of, watching  # noqa: F401
-from tests.templatetags.blocks import render, states
+from tests.live.sources.columns.pages import Element
+from tests.tags.blocks import render, states
 
 
 def deploy(ref, default):

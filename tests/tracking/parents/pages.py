@@ -3,7 +3,7 @@
 import pytest
 
 from tests.live.polling.client import Poller
-from tests.templatetags.blocks import render, states
+from tests.tags.blocks import render, states
 from tests.tracking.orders.models import Customer
 
 commits = pytest.mark.django_db(transaction=True)

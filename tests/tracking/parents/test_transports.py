@@ -13,7 +13,7 @@ from dref_django.live.sources import changed
 from tests.live.client import Client
 from tests.live.event_streams import listening
 from tests.live.polling.client import Poller
-from tests.templatetags.blocks import render, states
+from tests.tags.blocks import render, states
 from tests.tracking.orders.models import Order
 
 from .pages import Pages, commits, customers, names_for

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.linearizability import Operation
+from tests.faults.linearizability import Operation
 
 from .host import LOST
 from .machine import Command

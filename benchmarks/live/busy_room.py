@@ -103,7 +103,7 @@ def main(visits: int = VISITS) -> None:
         "new_redis": {"BACKEND": "redis", "KEY_PREFIX": "new", "OPTIONS": {"URL": servers.redis}},
         "new_postgres": {"BACKEND": "postgres", "KEY_PREFIX": "new"},
     }
-    with override_settings(DREF_BACKENDS=settings.DREF_BACKENDS | new):
+    with override_settings(DREF_BACKENDS=settings.DREF_BACKENDS | new):  # type: ignore[misc]
         harness.table(HEAD, [row for alias in ("redis", "postgres") for row in measure(alias, visits)])
 
 

@@ -97,8 +97,8 @@ def ids_of_tasks(result: Any) -> list[str]:
     return [str(each.id) for each in _members(result)]
 
 
-def have_tasks_ended(job: Any, ids: Sequence[str]) -> bool:
-    return _is_task(job) and all(job.app.AsyncResult(each).ready() for each in ids)
+def has_unfinished_task(job: Any, ids: Sequence[str]) -> bool:
+    return _is_task(job) and not all(job.app.AsyncResult(each).ready() for each in ids)
 
 
 def _members(result: Any) -> list[Any]:

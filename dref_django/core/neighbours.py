@@ -31,7 +31,7 @@ type Hook = Literal[
     "failure_of_task",  # (job, result) its exception or traceback, if it has failed while it was enqueued
     "stores_results",  # (job) whether any host can ask if it has ended
     "ids_of_tasks",  # (result) of a group
-    "have_tasks_ended",  # (job, ids)
+    "has_unfinished_task",  # (job, ids)
     # ref fields and templates
     "ref_field_added",  # to a model, perhaps while Django is still importing the models
     "ref_fields_ready",  # Django has loaded all apps, and some have ref fields

@@ -2,7 +2,7 @@
 
 from django.test import TestCase
 
-from dref_django.testing import IsolatedRefsMixin, ManualClock, isolate
+from dref_django.testing import IsolatedRefsMixin, LivePage, ManualClock, alive_page, isolate, live_page
 
 from .refs import greeting, visits
 
@@ -25,3 +25,13 @@ class MoreTests(IsolatedRefsMixin, TestCase):
 @isolate()
 async def test_async() -> None:
     await visits.aincrement()
+
+
+class PageTests(TestCase):
+    def test_page(self) -> None:
+        page: LivePage = live_page(self.client, "/")
+        self.assertIn("0 visits", page.text)
+
+    async def test_async_page(self) -> None:
+        page = await alive_page(self.async_client, "/")
+        await page.aassert_current(whole=True)

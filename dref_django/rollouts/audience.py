@@ -12,7 +12,6 @@ from dref_django.core.errors.caught_errors import raise_if_fatal, savepoint
 from .attributes import attributes_of, is_configured
 from .rollout import Rollout, report_mismatch
 from .texts import items_of
-from .user_keys import have_schemas
 
 GROUP_RULES: Final = ("groups", "exclude_groups")
 
@@ -73,7 +72,7 @@ def may_be_user_key(text: str) -> bool:
     """Whether `text` could be a user's primary key, judged by its form alone. A UUID key needs its hyphens."""
     if not apps.is_installed("django.contrib.auth"):
         return True
-    if have_schemas():
+    if scopes.current.has_own_users():
         text = text.split("/", 1)[-1]
     try:
         return str(get_user_model()._meta.pk.to_python(text)) == text

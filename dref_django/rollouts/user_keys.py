@@ -8,9 +8,6 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final
 
-from django.apps import apps
-from django.contrib.auth import get_user_model
-
 from dref_django.backends import scopes
 from dref_django.exceptions import InvalidValue
 
@@ -19,12 +16,6 @@ from .visitor import Visitor
 
 USER_RULES: Final = ("users", "exclude_users")
 _SCHEMA_END: Final = "/"
-
-
-def have_schemas() -> bool:
-    """Whether each tenant has its own users."""
-    scope = scopes.current
-    return bool(scope.database) and apps.is_installed("django.contrib.auth") and scope.has_own_rows(get_user_model())
 
 
 def lacking_schema(keys: Collection[str]) -> set[str]:
@@ -36,7 +27,7 @@ def with_schemas(before: Rollout | None, after: Rollout, given: Collection[str])
 
     Without a tenant, it raises `InvalidValue` for such a user, unless the rule had that user `before`.
     """
-    if not have_schemas():
+    if not scopes.current.has_own_users():
         return after
     schema = scopes.current.active()
     changes: dict[str, Any] = {}
@@ -71,7 +62,7 @@ def lists(keys: Collection[str], visitor: Visitor, *, if_in_doubt: bool) -> bool
     For a visitor that is only a key, the tenant may be unknown. If a tenant's user has that key, the result is then
     `if_in_doubt`.
     """
-    if not scopes.current.database or not visitor.user:
+    if not scopes.current.qualifies_users or not visitor.user:
         return False
     ending = _SCHEMA_END + visitor.user
     schema = scopes.current.active() or scopes.recorded_schema(visitor._user)

@@ -40,7 +40,7 @@ EXEMPT = {
 
 
 class InAcme(scopes.Scope):
-    has_schemas = True
+    restricts_names = True
 
     def active(self):
         return "acme"

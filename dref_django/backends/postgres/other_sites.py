@@ -22,8 +22,8 @@ _OTHER_SCHEMA: Final = (
 
 def check(backend: PostgresBackend) -> list[CheckMessage]:
     """Returns an error if our tables are not in the schema of `django_migrations`. A server that is down passes."""
-    if scopes.current.has_schemas:
-        return []  # each has a `django_migrations`
+    if scopes.current.migrates_each_schema:
+        return []
     try:
         ((schema,),) = rows_of(backend, _OTHER_SCHEMA)
     except psycopg.Error, ImproperlyConfigured, DRefError:  # other checks report these

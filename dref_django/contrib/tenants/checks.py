@@ -46,7 +46,7 @@ def check_shared_names() -> list[checks.CheckMessage]:
 
 def check_rollout_users() -> list[checks.CheckMessage]:
     """Reports the rollouts of earlier releases that name a user without a tenant, and so one user in each tenant."""
-    if not user_keys.have_schemas():
+    if not scopes.current.has_own_users():
         return []
     messages: list[checks.CheckMessage] = []
     for using in conf.aliases():

@@ -14,12 +14,15 @@ from django.apps import apps
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Model
+lazy from django.contrib.auth import get_user_model
 
 from dref_django.backends.flows import is_in_loop
 from dref_django.backends.scopes import Namespace
 from dref_django.core.errors.caught_errors import raise_if_fatal
 from dref_django.exceptions import InvalidName
 lazy from dref_django.fields.databases.aliases import naming_alias
+lazy from dref_django.live.access.sync_calls import in_thread
+lazy from dref_django.live.sources.columns import schema_now
 
 from . import async_tenant
 from .schemas import SchemaScope, labels_in
@@ -56,6 +59,13 @@ def _of_connection(alias: str) -> str:
 
 class DjangoTenants(SchemaScope):
     tables_advice = " Under django-tenants, the app must be in SHARED_APPS; docs/guide/tenants.md has the steps."
+    namespace_advice = (
+        'Set DREF_FIELD_NAMESPACE = "dref_django.fields.names.by_schema". The fields of tenants then show their '
+        'defaults, so read the stored values first. With a single tenant, "dref_django.fields.names.by_database" keeps '
+        "them."
+    )
+    needs_middleware = True
+    qualifies_users = True
 
     @cached_property
     def database(self) -> str:  # type: ignore[override]
@@ -67,7 +77,7 @@ class DjangoTenants(SchemaScope):
 
     @cached_property
     def _has_namespaces(self) -> bool:
-        return getattr(settings, "DREF_FIELD_NAMESPACE", None) is not None
+        return self.records_origins()
 
     @property
     def router_advice(self) -> str:  # type: ignore[override]
@@ -98,6 +108,35 @@ class DjangoTenants(SchemaScope):
     def stored_schema(self, schema: str) -> str:
         """Returns the schema with its tenant from the database, or as it is if no tenant has it."""
         return _schema_of(self.model._base_manager.filter(schema_name=schema).first()) or schema
+
+    def has_own_users(self) -> bool:
+        return apps.is_installed("django.contrib.auth") and self.has_own_rows(get_user_model())
+
+    def namespace_of(self, model: type[Model], alias: str) -> str:
+        schema = getattr(connections[alias], "schema_name", None)
+        if schema is None or not self.has_own_rows(model):
+            return ""
+        return str(schema) if alias == self.database else f"{alias}:{schema}"
+
+    def namespaces(self, namespace: Namespace, model: type[Model]) -> set[str]:
+        schemas = self.schemas() if self.records_origins() and self.has_own_rows(model) else ()
+        return {self.ask_in(schema, namespace, model, self.database) for schema in schemas}
+
+    def check_field(self, field: Any) -> list[Any]:
+        return super().check_field(field) if self.has_repeating_keys(field.owner) else []
+
+    def referring(self, model: type[Model], target: type[Model], alias: str) -> tuple[list[str], bool]:
+        if alias != self.database:
+            return super().referring(model, target, alias)
+        if self.has_own_rows(model) and not self.has_own_rows(target):  # all schemas may refer to a shared row
+            return [self.public, *sorted(self.schemas())], False
+        return [], not self.has_own_rows(model)
+
+    async def of_queries(self, alias: str) -> str:
+        return await in_thread(schema_now, alias)  # there the connection is in the visitor's schema
+
+    def records_origins(self) -> bool:
+        return getattr(settings, "DREF_FIELD_NAMESPACE", None) is not None
 
     def prefix_of(self, row: Any, *, is_key: bool = False) -> str:
         if is_key and isinstance(row, self.model):

@@ -1,19 +1,29 @@
 """What the packages with a schema for each tenant have in common: their settings list the apps of each schema."""
 
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 
 from django.apps import apps
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
-lazy from django.db.models import Model
+from django.db import connections
+lazy from django.db.models import Model, UUIDField
 
 from dref_django.backends import scopes
 from dref_django.exceptions import InvalidName
+lazy from dref_django.fields import names
+
+_IS_IN_SEVERAL_SCHEMAS: Final = "SELECT count(*) > 1 FROM pg_tables WHERE tablename = %s"
 
 
 class SchemaScope(scopes.Scope):
-    has_schemas = True
+    restricts_names = True
+    migrates_each_schema = True
     how_to_enter = "schema_context()"
+    namespace_advice: str
+    """How to give each tenant its own ref fields."""
     listed_apps: dict[str, set[str]]
     """The labels of the apps of the public schema, and of each kind of tenant."""
 
@@ -33,6 +43,37 @@ class SchemaScope(scopes.Scope):
 
     def is_in_public(self, model: type[Model]) -> bool:
         return model._meta.app_label in self.listed_apps.get(self.public, ())
+
+    def has_repeating_keys(self, model: type[Model]) -> bool:
+        """Whether each tenant has its own rows of the model, with keys that can repeat."""
+        parts = names.key_fields(model)
+        if not model._meta.managed or any(isinstance(part, UUIDField) for part in parts):
+            return False
+        return self.has_own_rows(model) and self.has_own_rows(parts[0].model)
+
+    def default_namespace(self) -> scopes.Namespace:
+        return self._by_database_outside_tenants
+
+    def _by_database_outside_tenants(self, model: type[Model], alias: str) -> str:
+        if self.has_repeating_keys(model) and self.active():  # workers don't run the check E125
+            text = f"All tenants would share the ref fields of {model._meta.label}. {self.namespace_advice}"
+            raise ImproperlyConfigured(text)
+        return names.by_database(model, alias)
+
+    def check_field(self, field: Any) -> list[Any]:
+        if getattr(settings, names.SETTING, None) is not None:
+            return []
+        text = f"All tenants would share the values of {field}, because {names.SETTING} is not set."
+        # docs: tenants would share their ref fields, because `DREF_FIELD_NAMESPACE` is not set
+        return [checks.Error(text, hint=self.namespace_advice, obj=field.owner, id="dref.E125")]
+
+    def why_hidden(self, model: type[Model], alias: str) -> str:
+        if names.namespace(model, alias).removesuffix(names.NAMESPACE_END) == names.by_database(model, alias):
+            with connections[alias].cursor() as cursor:
+                cursor.execute(_IS_IN_SEVERAL_SCHEMAS, [model._meta.db_table])
+                if cursor.fetchone()[0]:
+                    return f"the rows may be in another tenant's schema, because {names.SETTING} does not name a tenant"
+        return ""
 
     def prefix_of(self, row: Any, *, is_key: bool = False) -> str:
         model = getattr(getattr(row, "_meta", None), "concrete_model", None)

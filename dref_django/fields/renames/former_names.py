@@ -79,7 +79,7 @@ def missing_step(field: DRefField[Any], old: Place, new: Place) -> str | None:
 
 
 def _advice(command: str) -> str:
-    if scopes.current.has_schemas or names.has_own_function():
+    if scopes.current.migrates_each_schema or names.has_own_function():
         return f"Run `{command}` in each tenant."
     return f"Run `{command}`."
 
@@ -98,11 +98,7 @@ def _namespaces(field: DRefField[Any], move: Move, backend: Backend) -> set[str]
     if names.has_own_function() and not field.pattern.has_schemas:  # only the stored names tell which tenants exist
         return {"", *_stored_namespaces(move, backend)}
     spaces = {space for _, space in names.namespaces(field.owner)}
-    if field.pattern.has_schemas and scopes.current.has_own_rows(field.owner) and (alias := scopes.current.database):
-        for schema in scopes.current.schemas():
-            with scopes.current.entered(schema, alias):
-                spaces.add(names.namespace(field.owner, alias))
-    return spaces
+    return spaces | scopes.current.namespaces(names.namespace, field.owner)
 
 
 def _stored_namespaces(move: Move, backend: Backend) -> Iterator[str]:

@@ -6,8 +6,10 @@ from tests.live.client import Client
 
 
 async def test_page_may_watch_only_the_rows_of_its_own_tenants_schema(database, monkeypatch):
-    monkeypatch.setattr(scopes.current, "database", "default")
-    monkeypatch.setattr(watch_check, "schema_now", lambda alias: "acme")
+    async def in_acme(alias):
+        return "acme"
+
+    monkeypatch.setattr(scopes.current, "of_queries", in_acme)
     own, *others = [f"dref.column:{place}/desk.ticket.1.stock" for place in ("desk@acme", "desk@other", "desk")]
     assert await watch_check._closed_columns([own]) == set()
     async with Client() as client:

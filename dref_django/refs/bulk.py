@@ -55,10 +55,10 @@ def batches_applied[C: Change](backend: Backend, commands: Iterable[C]) -> Itera
 def batches[C: Change](backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:
     """Splits changes of different names, in their order, into batches that are small enough and within one slot."""
     for _, together in groupby(commands, lambda command: backend.slot(command.name)):
-        yield from in_batches(together, BATCH, _size)
+        yield from in_batches(together, BATCH, size_of)
 
 
-def _size(command: Change) -> int:
+def size_of(command: Change) -> int:
     return len(command.data) if isinstance(command, Write) and isinstance(command.data, bytes) else 0
 
 

@@ -22,11 +22,8 @@ def ref_field_added() -> None:
 
 def _noting_revert(original: Any) -> Any:
     def revert(*args: Any, **kwargs: Any) -> Any:
-        token = _is_reverting.set(True)
-        try:
+        with _is_reverting.set(True):
             return original(*args, **kwargs)
-        finally:
-            _is_reverting.reset(token)
 
     return revert
 

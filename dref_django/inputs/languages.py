@@ -21,9 +21,5 @@ def messages_in(language: str | None) -> Iterator[None]:
 
     Django's own formats do change. To keep a German "1,5" there too, activate `language_of_formats()`.
     """
-    token = _of_formats.set(language_of_formats())
-    try:
-        with translation.override(language):
-            yield
-    finally:
-        _of_formats.reset(token)
+    with _of_formats.set(language_of_formats()), translation.override(language):
+        yield

@@ -28,11 +28,8 @@ _visit: Final[ContextVar[_Visit | None]] = ContextVar("dref_django.admin_visit",
 @contextmanager
 def asked_with(get_request: Callable[[], Any]) -> Iterator[None]:
     """Gives `admit` its request during the `with` block. `get_request` is called only for staff."""
-    before = _visit.set(_Visit(get_request))
-    try:
+    with _visit.set(_Visit(get_request)):
         yield
-    finally:
-        _visit.reset(before)
 
 
 def admit(user: Any) -> bool:

@@ -1,6 +1,6 @@
 """Tells apart the users of different tenants in a rollout, where their primary keys repeat.
 
-If each tenant of django-tenants has its own users, a rule stores a user as "acme/7". A key without a schema is from
+If each tenant has its own users, a rule stores a user as "acme/7". A key without a schema is from
 an earlier release, and matches in every tenant.
 """
 
@@ -59,13 +59,13 @@ def moved(rollout: Rollout, old: str, new: str | None) -> Rollout:
 def lists(keys: Collection[str], visitor: Visitor, *, if_in_doubt: bool) -> bool:
     """Whether a rule's `keys` have the visitor's user with its schema.
 
-    For a visitor that is only a key, the tenant may be unknown. If a tenant's user has that key, the result is then
-    `if_in_doubt`.
+    For a visitor that is only a key, or a row that records no schema, the tenant may be unknown. If a tenant's user has
+    that key, the result is then `if_in_doubt`.
     """
     if not scopes.current.qualifies_users or not visitor.user:
         return False
     ending = _SCHEMA_END + visitor.user
     schema = scopes.current.active() or scopes.recorded_schema(visitor._user)
-    if not schema and visitor._user is None and if_in_doubt:
+    if not schema and if_in_doubt and (visitor._user is None or not scopes.current.records_users):
         return any(key.endswith(ending) for key in keys)
     return (schema or scopes.current.public) + ending in keys

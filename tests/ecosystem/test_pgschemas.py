@@ -43,37 +43,131 @@ def test_only_shared_tables_are_live():
     assert run_python(PROGRAM).split() == ["dref.column:auth.group.1.name"]
 
 
-FIELDS = """
+SITE = """
 import django
 from django.conf import settings
+from tests.ecosystem.tenants.live_settings import DATABASES
+OWN = ["django.contrib.auth"]
 settings.configure(
-    INSTALLED_APPS=["dref_django"],
-    DATABASES={"default": {"ENGINE": "django_pgschemas.postgresql"}},
+    INSTALLED_APPS=["django.contrib.contenttypes", *OWN, "dref_django"],
+    DATABASES={"default": {**DATABASES["default"], "ENGINE": "django_pgschemas.postgresql"}},
+    TENANTS={"public": {"APPS": ["django.contrib.contenttypes", "dref_django"]}, "www": {"APPS": OWN}},
     DREF_BACKEND="memory",
     DREF_FIELD_NAMESPACE="dref_django.fields.names.by_schema",
+    DREF_SHARED_NAMES=["beta"],
+    LOGGING={"version": 1, "loggers": {"dref_django": {"level": "ERROR"}}},
 )
 django.setup()
 import pytest
-from django.core.exceptions import ImproperlyConfigured
-from django.db import models
+from django_pgschemas import Schema
+
+acme, globex = map(Schema.create, ["acme", "globex"])
+"""
+
+FIELDS = """
+from concurrent.futures import ThreadPoolExecutor
+from django.db import models, transaction
 from django.test import override_settings
+from dref_django import InvalidName
 from dref_django.fields import DRefCounterField
 
 class Article(models.Model):
     id = models.AutoField(primary_key=True)
     views = DRefCounterField()
     class Meta:
-        app_label = "dref_django"
+        app_label = "auth"
 
-with pytest.raises(ImproperlyConfigured, match="get_current_schema"):
-    Article.views.at(1).get()
+class Catalog(models.Model):
+    id = models.AutoField(primary_key=True)
+    views = DRefCounterField()
+    class Meta:
+        app_label = "contenttypes"
+
+for count, tenant in enumerate([acme, globex], 1):
+    with tenant, ThreadPoolExecutor() as pool:
+        assert Article.views.at(1).increment() == 1
+        assert Article.views.at(1).name == f"{tenant.schema_name}/auth.article.1.views"
+        assert Catalog.views.at(1).increment() == count
+        row = Article.from_db("default", ["id"], [1])
+        with pytest.raises(InvalidName, match="with tenant:"):
+            pool.submit(lambda: row.views.increment()).result()
+with globex, transaction.atomic(), acme:
+    Article.from_db("default", ["id"], [2]).views.on_commit().increment()
+with acme:
+    assert Article.views.at(2).get() == 1
 with override_settings(DREF_FIELD_NAMESPACE=None):
     print(*[message.id for message in django.core.checks.run_checks(tags=["dref"]) if message.obj is Article])
 """
 
 
-def test_ref_fields_need_a_namespace_function_of_the_project():
-    assert run_python(FIELDS).split() == ["dref.E125"]
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_ref_fields_belong_to_the_active_tenant():
+    assert run_python(SITE + FIELDS).split() == ["dref.E125"]
+
+
+ROLLOUTS = """
+from django.contrib.auth.models import User
+from dref_django import Flag
+
+beta, user = Flag("beta"), User(pk=1)
+with acme:
+    beta.roll_out(users=[user])
+    assert beta.on(user)
+with globex:
+    assert not beta.on(user)
+with acme:
+    beta.roll_out(percent=100, users=[], exclude_users=[user])
+    assert not beta.on(user)
+with globex:
+    assert beta.on(user)
+assert not beta.on(user), "without a tenant, the user may be the excluded one"
+"""
+
+
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_rollout_tells_apart_the_users_of_tenants():
+    run_python(SITE + ROLLOUTS)
+
+
+WEBSOCKET = """
+import asyncio, json
+from asgiref.testing import ApplicationCommunicator
+from django.contrib.auth.models import User
+from django_pgschemas.routing.middleware import apply_tenant_to_request
+from dref_django.asgi import get_asgi_application
+from dref_django.live.protocol.wire import SUBPROTOCOL
+from tests.support.patience import PATIENCE
+
+def staff_of_acme(get_response):
+    def middleware(request):
+        apply_tenant_to_request(request, acme)
+        request.user = User(pk=1, is_staff=True, is_superuser=True)
+        return get_response(request)
+    return middleware
+
+settings.MIDDLEWARE = ["__main__.staff_of_acme"]
+settings.ROOT_URLCONF = "dref_django.urls"
+settings.ALLOWED_HOSTS = ["testserver"]
+settings.SECRET_KEY = "only-for-tests"
+
+async def watching(*names):
+    headers = [(b"host", b"testserver"), (b"origin", b"http://testserver")]
+    scope = {"type": "websocket", "path": "/dref/ws/", "query_string": b"", "headers": headers}
+    socket = ApplicationCommunicator(get_asgi_application(), {**scope, "subprotocols": [SUBPROTOCOL]})
+    await socket.send_input({"type": "websocket.connect"})
+    await socket.send_input({"type": "websocket.receive", "text": json.dumps({"type": "watch", "names": names})})
+    while True:
+        message = json.loads((await socket.receive_output(PATIENCE)).get("text", "{}"))
+        if message.get("type") == "watching":
+            return message["names"]
+
+print(*asyncio.run(watching("acme/auth.user.1.likes", "globex/auth.user.1.likes", "globex:sales")))
+"""
+
+
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_staff_watch_only_their_tenant_by_websocket():
+    assert run_python(SITE + WEBSOCKET).split() == ["acme/auth.user.1.likes"]
 
 
 NAMES = """

@@ -60,7 +60,7 @@ def _bare_users(using: str) -> Iterator[checks.CheckMessage]:
     for flag in flags_of(using):
         rollout = flag.rollout.get()
         keys = rollout and user_keys.lacking_schema(rollout.users | rollout.exclude_users)
-        if keys and tenants.schemas().isdisjoint(scopes.parts(flag.name)):  # else only one tenant uses the flag
+        if keys and scopes.current.schemas().isdisjoint(scopes.parts(flag.name)):  # else only one tenant uses the flag
             key = min(keys)
             text = f"The rollout of {label(flag.name)!r} names the user {key} of every tenant."
             hint = f"In the admin or with roll_out(), put the tenant's schema before each user, as in acme/{key}."

@@ -14,7 +14,6 @@ from django.apps import apps
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Model
-lazy from django.contrib.auth import get_user_model
 
 from dref_django.backends.flows import is_in_loop
 from dref_django.backends.scopes import Namespace
@@ -59,13 +58,7 @@ def _of_connection(alias: str) -> str:
 
 class DjangoTenants(SchemaScope):
     tables_advice = " Under django-tenants, the app must be in SHARED_APPS; docs/guide/tenants.md has the steps."
-    namespace_advice = (
-        'Set DREF_FIELD_NAMESPACE = "dref_django.fields.names.by_schema". The fields of tenants then show their '
-        'defaults, so read the stored values first. With a single tenant, "dref_django.fields.names.by_database" keeps '
-        "them."
-    )
-    needs_middleware = True
-    qualifies_users = True
+    records_users = True
 
     @cached_property
     def database(self) -> str:  # type: ignore[override]
@@ -109,9 +102,6 @@ class DjangoTenants(SchemaScope):
         """Returns the schema with its tenant from the database, or as it is if no tenant has it."""
         return _schema_of(self.model._base_manager.filter(schema_name=schema).first()) or schema
 
-    def has_own_users(self) -> bool:
-        return apps.is_installed("django.contrib.auth") and self.has_own_rows(get_user_model())
-
     def namespace_of(self, model: type[Model], alias: str) -> str:
         schema = getattr(connections[alias], "schema_name", None)
         if schema is None or not self.has_own_rows(model):
@@ -143,9 +133,6 @@ class DjangoTenants(SchemaScope):
             return f"{row.schema_name}/"
         alias = getattr(getattr(row, "_state", None), "db", None) or self.database
         return super().prefix_of(row) if hasattr(connections[alias], "schema_name") else ""
-
-    def of_request(self, request: object) -> Any:
-        return getattr(request, "tenant", None)
 
     def serving(self, tenant: Any) -> AbstractContextManager[Any]:
         return nullcontext() if tenant is None else import_module("django_tenants.utils").tenant_context(tenant)

@@ -9,6 +9,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import connections
+lazy from django.contrib.auth import get_user_model
 lazy from django.db.models import Model, UUIDField
 
 from dref_django.backends import scopes
@@ -22,8 +23,13 @@ class SchemaScope(scopes.Scope):
     restricts_names = True
     migrates_each_schema = True
     how_to_enter = "schema_context()"
-    namespace_advice: str
-    """How to give each tenant its own ref fields."""
+    namespace_advice = (
+        'Set DREF_FIELD_NAMESPACE = "dref_django.fields.names.by_schema". The fields of tenants then show their '
+        'defaults, so read the stored values first. With a single tenant, "dref_django.fields.names.by_database" keeps '
+        "them."
+    )
+    needs_middleware = True
+    qualifies_users = True
     listed_apps: dict[str, set[str]]
     """The labels of the apps of the public schema, and of each kind of tenant."""
 
@@ -43,6 +49,12 @@ class SchemaScope(scopes.Scope):
 
     def is_in_public(self, model: type[Model]) -> bool:
         return model._meta.app_label in self.listed_apps.get(self.public, ())
+
+    def has_own_users(self) -> bool:
+        return apps.is_installed("django.contrib.auth") and self.has_own_rows(get_user_model())
+
+    def of_request(self, request: object) -> Any:
+        return getattr(request, "tenant", None)
 
     def has_repeating_keys(self, model: type[Model]) -> bool:
         """Whether each tenant has its own rows of the model, with keys that can repeat."""

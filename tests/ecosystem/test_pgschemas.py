@@ -250,3 +250,35 @@ with www:
 @pytest.mark.usefixtures("redis_server", "tenants_database")
 def test_tenants_share_only_the_listed_names():
     run_python(NAMES)
+
+
+SHARED_ROWS = """
+import django
+from django.conf import settings
+AUTH = ["django.contrib.contenttypes", "django.contrib.auth"]
+settings.configure(
+    INSTALLED_APPS=[*AUTH, "django.contrib.sessions", "dref_django"],
+    DATABASES={"default": {"ENGINE": "django_pgschemas.postgresql"}},
+    TENANTS={"public": {"APPS": AUTH}, "www": {"APPS": AUTH}, "default": {"APPS": ["django.contrib.sessions"]}},
+    DREF_BACKEND="memory",
+    DREF_SHARED_NAMES=[],
+)
+django.setup()
+from django.contrib.auth.models import Group
+from django.contrib.sessions.models import Session
+from django_pgschemas import Schema
+from dref_django import lock
+
+for schema, row in [("acme", Group(pk=1)), ("globex", Group(pk=1)), ("www", Group(pk=1)), ("acme", Session(pk="a"))]:
+    with Schema.create(schema), lock(row) as held:
+        print(held.name)
+"""
+
+
+def test_tenants_without_their_own_table_lock_the_same_public_row():
+    assert run_python(SHARED_ROWS).split() == [
+        "auth.group:1",
+        "auth.group:1",
+        "www/auth.group:1",
+        "acme/sessions.session:a",
+    ]

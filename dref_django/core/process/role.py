@@ -8,6 +8,7 @@ import os
 import sys
 import traceback
 from collections.abc import Callable, Sequence
+from functools import cache
 from pathlib import PurePath
 from typing import Final
 
@@ -35,9 +36,10 @@ ARGUMENTS: Final = tuple(sys.argv)
 _is_serving = False
 
 
-def _program() -> str:
+@cache  # each request of a quiet worker asks
+def _program(*arguments: str) -> str:
     """Returns the name of the script without its extension, or that of the package after `python -m`."""
-    path = PurePath(*ARGUMENTS[:1])
+    path = PurePath(*arguments[:1])
     if path.name == "__main__.py":
         return path.parent.name
     return path.name.removesuffix(".py").removesuffix(".exe")
@@ -45,7 +47,7 @@ def _program() -> str:
 
 def _command() -> tuple[str, ...]:
     """Returns the management command as which this process was started, with its arguments, or else nothing."""
-    return (ARGUMENTS[1:] or ("help",)) if _program() in DJANGO_PROGRAMS else ()
+    return (ARGUMENTS[1:] or ("help",)) if _program(*ARGUMENTS) in DJANGO_PROGRAMS else ()
 
 
 # --- tests --------------------------------------------------------------------------------------------------------
@@ -96,7 +98,7 @@ def _family() -> str:
 
 def is_pytest() -> bool:
     """Whether this process was started as pytest, unlike a script that calls `pytest.main()`."""
-    return _program() in PYTEST_PROGRAMS
+    return _program(*ARGUMENTS) in PYTEST_PROGRAMS
 
 
 def _is_child() -> bool:

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from django.http import HttpRequest
 
-from dref_django.backends import Backend
+from dref_django import backends
 from dref_django.backends.damaged_entries import scan_past_damage
 from dref_django.core.addresses import full_path
 from dref_django.core.clock import clock
@@ -61,8 +61,8 @@ class Search:
         self._end = name(found[limit - 1]) if len(found) > limit else cursor
         return found[:limit]
 
-    def names(self, backend: Backend, prefix: str, declared: Collection[str], limit: int) -> list[str]:
-        """Returns the requested page of the names of logs or series: the `declared` ones, and the stored ones.
+    def names(self, using: str, prefix: str, declared: Collection[str], limit: int) -> list[str]:
+        """Returns the requested page of the names of logs, series or rooms: the `declared` ones, and the stored ones.
 
         The stored entries of each begin with `prefix` and its name.
         """
@@ -71,7 +71,7 @@ class Search:
             return prefix + name + GROUP_SEPARATOR + _LAST
 
         def read(after: str) -> tuple[list[str], str]:
-            reply = scan_past_damage(backend, Scan(prefix, after, SCAN_SIZE))
+            reply = scan_past_damage(backends.get_backend(using), Scan(prefix, after, SCAN_SIZE))
             found = {row.name.removeprefix(prefix).partition(GROUP_SEPARATOR)[0] for row in reply.page}
             cursor = reply.cursor
             if cursor and found and cursor < end_of(max(found)):

@@ -6,7 +6,6 @@ from typing import Any, Final
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from dref_django import backends
 from dref_django.admin import rights
 from dref_django.admin.layout import Layout
 from dref_django.admin.search import Search
@@ -33,7 +32,7 @@ SHOWN: Final = 2000
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     search = Search(request)
-    names = search.names(backends.get_backend(layout.using), REGISTER, declared_logs(layout.using), LOGS)
+    names = search.names(layout.using, REGISTER, declared_logs(layout.using), LOGS)
     rows = [_row(layout, catalog.log_for(name, layout.using)) for name in names]
     return layout.render("logs.html", {"title": _("Logs"), "rows": rows, **search.context()})
 

@@ -9,7 +9,6 @@ from django.utils import timezone
 from django.utils.formats import number_format
 from django.utils.translation import gettext as _
 
-from dref_django import backends
 from dref_django.admin import rights
 from dref_django.admin.layout import Layout
 from dref_django.admin.search import Search
@@ -34,7 +33,7 @@ WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     search = Search(request)
-    names = search.names(backends.get_backend(layout.using), PREFIX, declared_series(layout.using), PAGE)
+    names = search.names(layout.using, PREFIX, declared_series(layout.using), PAGE)
     rows = [_row(layout, name) for name in names]
     return layout.render("series_list.html", {"title": _("Series"), "rows": rows, **search.context()})
 

@@ -42,7 +42,7 @@ def test_page_by_page(superuser: Client, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_search_finds_any_part_in_any_case_and_goes_on_after_stopping_early(superuser, monkeypatch):
-    monkeypatch.setattr(presence, "SCAN_SIZE", 2)
+    monkeypatch.setattr("dref_django.admin.search.SCAN_SIZE", 2)
     monkeypatch.setattr("dref_django.admin.search.SCAN_TIME", 0)
     for room in ("a", "b", "shop.Great-Hall"):
         Presence(room).join("alice")

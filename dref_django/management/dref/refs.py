@@ -13,16 +13,7 @@ from dref_django.core.commands import ABSENT, check_name
 from dref_django.core.errors.caught_errors import raise_if_fatal
 from dref_django.core.errors.partial_work import cause_of
 from dref_django.core.names import grouped
-from dref_django.exceptions import (
-    CounterOverflow,
-    DRefError,
-    InvalidName,
-    InvalidValue,
-    NotFound,
-    OutcomeUnknown,
-    Unavailable,
-    ValueTooLarge,
-)
+from dref_django.exceptions import DRefError, InvalidValue, NotFound, OutcomeUnknown, Unavailable
 from dref_django.monitoring import undeclared
 from dref_django.refs import catalog
 from dref_django.refs.history import acting
@@ -184,10 +175,7 @@ class SetCommand(MultiStepCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         name, using = confirmed_name(options, self.stderr), options["using"]
         text = json.dumps(options["value"]) if options["text"] else options["value"]
-        try:
-            data = catalog.encoded(name, text, using=using)
-        except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:
-            raise CommandError(str(error), returncode=exits.USAGE) from error
+        data = catalog.encoded(name, text, using=using)
         expect = ABSENT if options["if_absent"] else options["if_version"]
         with acting(f"{user_name()} (shell)"):
             other = catalog.put(name, data, expect=expect, ttl=options["ttl"], using=using)
@@ -212,11 +200,8 @@ class AddCommand(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         name = confirmed_name(options, self.stderr)
-        try:
-            with acting(f"{user_name()} (shell)"):
-                total = catalog.add(name, options["amount"], using=options["using"])
-        except InvalidValue as error:
-            raise CommandError(str(error), returncode=exits.USAGE) from error
+        with acting(f"{user_name()} (shell)"):
+            total = catalog.add(name, options["amount"], using=options["using"])
         try:
             erase_history(name, options["using"], self.stderr)
         except (Unavailable, OutcomeUnknown) as error:  # after an error, a script would add the amount again

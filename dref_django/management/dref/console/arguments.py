@@ -62,13 +62,6 @@ def add_new(parser: CommandParser) -> None:
     parser.add_argument("--new", action="store_true", help="allow a name that is neither declared nor stored")
 
 
-def known_name(options: dict[str, Any]) -> str:
-    """Returns the ref's stored name. Without `--new`, an unknown name raises CommandError: it may be a typing error."""
-    if doubt := doubt_about_name(options):
-        raise CommandError(f"{doubt} Use --new to create it.", returncode=exits.USAGE)
-    return ref_name(options)
-
-
 def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
     """Returns the ref's stored name. Without `--new`, an unknown name must be confirmed; scripts get only a warning."""
     doubt = doubt_about_name(options)

@@ -82,11 +82,7 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
         backend.execute([Release(lease, owner)])
     if inspected.lease is not None:
         server = inspected.lease.since / 1e6
-        skew = 0.0
-        if server > after:
-            skew = server - after
-        elif server < before:
-            skew = server - before
+        skew = server - min(max(before, server), after)
         if abs(skew) > MOST_SKEW:
             yield Warning(
                 f"{where}: the server's clock is {abs(skew):.1f} s {'ahead of' if skew > 0 else 'behind'} this host's.",

@@ -34,18 +34,15 @@ def sparkline(records: Sequence[Record]) -> Sparkline | None:
     """
     values = [records[-1].old, *(record.new for record in reversed(records))] if records else []
     values = list(dropwhile(lambda value: _number(value) is None, values))
-    heights = [_number(value) for value in values]
-    numbers = [height for height in heights if height is not None]
-    if len(numbers) < 2:
+    known = [value for value in values if _number(value) is not None]
+    if len(known) < 2:
         return None
-    least, most = min(numbers), max(numbers)
-    known = [str(value) for value, height in zip(values, heights, strict=True) if height is not None]
     text = ngettext(
         "%(count)d change: from %(first)s to %(last)s, between %(least)s and %(most)s",
         "%(count)d changes: from %(first)s to %(last)s, between %(least)s and %(most)s",
         len(records),
     )
-    bounds = {"least": known[numbers.index(least)], "most": known[numbers.index(most)]}
+    bounds = {"least": min(known, key=float), "most": max(known, key=float)}
     return line_of(values, text % {"count": len(records), "first": known[0], "last": known[-1], **bounds})
 
 

@@ -148,11 +148,6 @@ def _title(layout: Layout, name: str) -> str:
     return ("" if declared is None else label_of(declared)) or catalog.label(name)
 
 
-def _has_default(layout: Layout, name: str) -> bool:
-    declared = known_ref(name, layout.using)
-    return declared is not None and has_default(declared)
-
-
 def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any) -> HttpResponse:
     text = None if ref is None else ref.text()
     changes = changes_of(name, layout.using)
@@ -174,7 +169,7 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         "here": layout.url("change", object_id=name),
         "as_json": layout.url("change", object_id=name, json=1),
         "removal": layout.url("remove", object_id=name),
-        "has_default": _has_default(layout, name),
+        "has_default": declared is not None and has_default(declared),
         "changes": changes,
         "last_change": last_changes([name], layout.using).get(name),
         "sparkline": sparkline([change["record"] for change in changes]),
@@ -274,15 +269,14 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
     action = layout.action(title, page)
     ref = _find(layout, name)
     orphan = None if ref is None else without_rows({name: ref.version}, layout.using).get(name)
-    resets = orphan is None and _has_default(layout, name)
+    declared = known_ref(name, layout.using)
+    resets = orphan is None and declared is not None and has_default(declared)
     is_allowed = rights.may_change(request, layout.entry) if resets else rights.may(request, rights.DELETE)
     rights.demand(is_allowed and not is_reserved(name))
     after = page if resets else layout.list_url()
     # An undeclared flag is deleted with its rules. Deleting only its value would resume the rollout.
     flag = flag_for(name, layout.using)
-    has_rules = (
-        known_ref(name, layout.using) is None and catalog.find(flag.rollout.name, using=layout.using) is not None
-    )
+    has_rules = declared is None and catalog.find(flag.rollout.name, using=layout.using) is not None
     if has_rules:
         (ref,) = catalog.find_all([name], using=layout.using)
     if ref is None or (ref.version == ABSENT and not has_rules):
@@ -308,7 +302,7 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
             if not is_done:
                 raise NothingDone
     except NothingDone:
-        if resets and "revert" not in request.POST and is_counter(known_ref(name, layout.using)):
+        if resets and "revert" not in request.POST and is_counter(declared):
             return _confirmation(layout, ref, resets=True, overwrites=True)
         return _overtaken(action)
     action.back = after

@@ -3,9 +3,8 @@
 A site's `has_permission()` may demand more than `is_staff`, such as a second factor.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable
+from contextvars import ContextVar, Token
 from copy import copy
 from typing import Any, Final
 
@@ -25,11 +24,9 @@ class _Visit:
 _visit: Final[ContextVar[_Visit | None]] = ContextVar("dref_django.admin_visit", default=None)
 
 
-@contextmanager
-def asked_with(get_request: Callable[[], Any]) -> Iterator[None]:
+def asked_with(get_request: Callable[[], Any]) -> Token[_Visit | None]:
     """Gives `admit` its request during the `with` block. `get_request` is called only for staff."""
-    with _visit.set(_Visit(get_request)):
-        yield
+    return _visit.set(_Visit(get_request))
 
 
 def admit(user: Any) -> bool:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from asgiref.sync import async_to_sync
 
-from .sync_calls import in_thread, on_request_thread
+from .sync_calls import in_request, in_thread
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class Question:
         one = replace(self, calls=[arguments])
         if not self.is_async:
             return one._call_each()[0]
-        with on_request_thread():
+        with in_request.set(True):
             return async_to_sync(one._await_each)()[0]
 
     def is_denial(self, answer: object) -> bool:

@@ -11,7 +11,8 @@ lazy from dref_django.backends import settings as conf
 lazy from dref_django.refs.ref import DRef
 lazy from dref_django.series.series import Series
 
-lazy from .elements import shown, warn_once
+lazy from .elements import shown
+lazy from .mistakes import warn_once
 lazy from .series_charts import series_chart, series_or_same
 
 _WINDOW: Final = re.compile(r"\s*(?=[\d.]*[1-9])\d+(\.\d+)?\s*(ms|[smhdwy]|)\s*")

@@ -22,7 +22,7 @@ from dref_django.core.commands import Read
 from dref_django.live.sources.changed import ChangeSource
 from dref_django.logs.pages import open_name
 from dref_django.refs import refresh_writes
-from dref_django.tags.elements import warn_once
+from dref_django.tags.mistakes import warn_once
 from dref_django.testing import isolate
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until

@@ -13,7 +13,7 @@ from django.template import Context, Template, TemplateSyntaxError
 from dref_django import Counter, DRef, Flag
 from dref_django.refs import base
 from dref_django.rollouts.flag import flag_for
-from dref_django.tags.elements import warn_once
+from dref_django.tags.mistakes import warn_once
 from dref_django.testing import isolate
 from tests.support.patience import PATIENCE
 

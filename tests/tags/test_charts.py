@@ -8,7 +8,7 @@ from django.utils import timezone, translation
 
 from dref_django import Counter, backends
 from dref_django.backends.retry import NotSent
-from dref_django.tags.elements import warn_once
+from dref_django.tags.mistakes import warn_once
 from tests.series.conftest import NOON, added, clock, series  # noqa: F401
 from tests.support.as_page import serving
 from tests.support.kinds import installed, make

@@ -7,7 +7,7 @@ from django.template import Context, Template, TemplateSyntaxError
 from django.utils import translation
 
 from dref_django import Counter
-from dref_django.tags.elements import warn_once
+from dref_django.tags.mistakes import warn_once
 from tests.series.conftest import added, clock, series  # noqa: F401
 from tests.support.patience import PATIENCE
 

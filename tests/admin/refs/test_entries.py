@@ -21,7 +21,7 @@ from tests.fields.shop.models import Article
 pytestmark = pytest.mark.django_db
 SETTINGS, FLAGS = f"{ROOT}settings/", f"{ROOT}flags/"
 LOCKS = f"{ROOT}locks/"
-FORM = f"{SETTINGS}tests.admin.test_5Fentries.Kiosk/form/"
+FORM = f"{SETTINGS}tests.admin.refs.test_5Fentries.Kiosk/form/"
 PRICE, OPEN = f"{SETTINGS}kiosk.price/change/", f"{FLAGS}kiosk.open/change/"
 
 without_refs = AdminSite(name="without_refs")

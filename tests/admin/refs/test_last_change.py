@@ -15,7 +15,7 @@ from tests.fields.shop.models import Article
 from tests.management.conftest import dref
 
 pytestmark = pytest.mark.django_db
-FORM = f"{ROOT}settings/tests.admin.test_5Flast_5Fchange.Fees/form/"
+FORM = f"{ROOT}settings/tests.admin.refs.test_5Flast_5Fchange.Fees/form/"
 DETAILS = f"{ROOT}settings/fees.fee/change/"
 FLAGS = f"{ROOT}flags/?q=fees."
 

@@ -23,7 +23,7 @@ from tests.inputs.shop import Carrier, Contact, Sale, Shipping, Site
 from tests.refs.transactions.others import elsewhere
 
 pytestmark = pytest.mark.django_db
-SHOP = f"{ROOT}settings/tests.admin.test_5Fsettings.ShopSettings/form/"
+SHOP = f"{ROOT}settings/tests.admin.refs.test_5Fsettings.ShopSettings/form/"
 
 
 class ShopSettings:

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -18,7 +17,7 @@ from dref_django.fields import names
 from dref_django.fields.databases.aliases import naming_alias
 from dref_django.fields.definitions import DRefField
 from dref_django.fields.lifecycle.orphans import has_refs
-from dref_django.fields.registry import declared_fields
+from dref_django.fields.registry import all_fields
 from dref_django.refs.catalog import label
 from dref_django.rollouts import user_keys
 from dref_django.rollouts.flag import flags_of
@@ -71,7 +70,7 @@ def _bare_users(using: str) -> Iterator[checks.CheckMessage]:
 def check_public_values() -> list[checks.CheckMessage]:
     """Reports values of tenants' rows that are stored under the public schema's names, where no row reads them."""
     messages: list[checks.CheckMessage] = []
-    for field in declared_fields(tuple(apps.get_models())):
+    for field in all_fields():
         with suppress(DRefError, ImproperlyConfigured):  # the checks of the backend report these
             if field.pattern.has_schemas and (prefix := _unread_prefix(field)) is not None:
                 text = f"Values of {field} are stored under {label(prefix)!r}, but no public table has its rows."

@@ -28,11 +28,12 @@ from dref_django.exceptions import DRefError
 from dref_django.fields import names
 from dref_django.fields.definitions import DRefField
 from dref_django.fields.names import Label
+from dref_django.fields.registry import all_fields
 from dref_django.fields.rows.row_refs import RowRef
 from dref_django.refs.declared import known_ref
 from dref_django.rollouts.flag import ROLLOUTS
 
-from .by_hand import all_fields, all_refs
+from .by_hand import all_refs
 from .history import FieldHistory
 from .moves import LEAVING
 

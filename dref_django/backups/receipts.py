@@ -6,14 +6,13 @@ once, also if a reply is lost, the command is killed, or it runs twice at the sa
 
 import json
 import secrets
-from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, MOVE, all_rows
 from dref_django.backends.idempotency import new_idempotency_key
 from dref_django.backends.identity import store_id
-from dref_django.core.commands import ABSENT, Add, Delete, Read, Reply, Row, Status, Write
+from dref_django.core.commands import ABSENT, Add, Delete, Read, Reply, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
 from dref_django.refs import bulk
 
@@ -66,7 +65,8 @@ class Receipts:
         self.check()
         self._offset = max(self._target.server_times()) / 1e6 - self._source.clock.monotonic()
         copied, versions = {}, {}
-        for row in _rows(self._target, values=True):
+        rows = (row for row in all_rows(self._target.execute, values=True) if row.name.endswith(RECEIPT_SUFFIX))
+        for row in rows:
             name, version, number, deadline = json.loads(cast("bytes", row.data))
             copied[name] = Copied(version, number, None if deadline is None else deadline - self._offset)
             versions[name] = row.version
@@ -182,7 +182,3 @@ def forget(target: Backend) -> int:
         apply(target, batch)
         count += sum(each.name.endswith(RECEIPT_SUFFIX) for each in batch)
     return count
-
-
-def _rows(target: Backend, *, values: bool) -> Iterator[Row]:
-    return (row for row in all_rows(target.execute, values=values) if row.name.endswith(RECEIPT_SUFFIX))

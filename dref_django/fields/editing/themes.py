@@ -6,7 +6,7 @@ from typing import Any, Final
 from django import forms
 from django.db import models
 
-from .forms import RefFormField, keeping_maximum, without_least_integer
+from .forms import RefFormField, without_extremes
 
 _COLUMNS: Final[dict[type[forms.Widget], type[models.Field[Any, Any]]]] = {
     forms.CheckboxInput: models.BooleanField,
@@ -31,8 +31,7 @@ def theme(field: RefFormField, column_input: Callable[[models.Field[Any, Any]], 
     if isinstance(own, forms.Textarea):  # an editor of rich text would spoil JSON and lists
         own.attrs.setdefault("class", themed.attrs.get("class", ""))
         return
-    attrs = without_least_integer(themed.attrs)
-    themed.attrs = own.attrs | keeping_maximum(own, attrs)
+    themed.attrs = own.attrs | without_extremes(own, themed.attrs)
     themed.is_required = own.is_required
     if choices is not None:
         themed.choices = choices

@@ -170,10 +170,8 @@ class Search:
                 yield stored, values
             elif matches := sorted({*self._as_field(name), *self._as_attribute(name)}):
                 best, old, _ = matches[0]
-                yield (
-                    stored,
-                    Unclaimed(old, [new for distance, same, new in matches if (distance, same) == (best, old)]),
-                )
+                candidates = [new for distance, same, new in matches if (distance, same) == (best, old)]
+                yield stored, Unclaimed(old, candidates)
             elif (values := self._in_other_group(name)) is not None:
                 yield stored, values
 

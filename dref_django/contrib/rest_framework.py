@@ -79,7 +79,7 @@ class _ValueField(serializers.ModelField):
                 return value
         elif with_plain_lines(data) in _texts_in_form(shown):
             return value
-        elif isinstance(shown, dict | list) and _is_broken_json(data):
+        elif isinstance(shown, dict | list) and data.lstrip().startswith(("{", "[")) and not _is_json(data):
             raise serializers.ValidationError(serializers.JSONField.default_error_messages["invalid"], code="invalid")
         return super().to_internal_value(data)
 
@@ -256,11 +256,6 @@ def _texts_in_form(shown: Any) -> set[str]:
 @cache
 def _value_template() -> Template:
     return Engine().from_string("{{ value }}")
-
-
-def _is_broken_json(text: str) -> bool:
-    """Whether the text begins like a dict or list, but is not JSON."""
-    return text.lstrip().startswith(("{", "[")) and not _is_json(text)
 
 
 def _is_json(text: str) -> bool:

@@ -89,13 +89,12 @@ class Receipts:
     def send(self, changes: list[Add | Write | Delete], after: dict[str, Copied | None]) -> list[Status]:
         """Writes changes of one Redis Cluster slot to the target store, and returns the commands' statuses. `after`
         maps ref names to their new receipts, which it also writes; None deletes a receipt."""
-        receipts = [self._change(name, copied) for name, copied in after.items()]
-        if changes and self._target.slot(changes[0].name) != self._target.slot(receipts[0].name):
+        if changes and self._target.slot(changes[0].name) != self._target.slot(self._name_of(next(iter(after)))):
             # Internal records are never added to, so they may be copied twice. Their shard has its own clock.
             written = self._write_apart(changes)
             after = {name: copied and copied._replace(number=written.get(name)) for name, copied in after.items()}
-            receipts = [self._change(name, copied) for name, copied in after.items()]
             changes = []
+        receipts = [self._change(name, copied) for name, copied in after.items()]
         replies = bulk.apply(self._target, [*changes, *receipts])
         statuses = [reply.status for reply in replies]
         if Status.CONFLICT in statuses:

@@ -121,7 +121,7 @@ def default_of(column: Any) -> Any:
         return column.get_default()
     if isinstance(column.db_default, models.Value):
         return column.db_default.value
-    if _is_expression(column.db_default):
+    if hasattr(column.db_default, "resolve_expression"):
         return None
     return column.db_default
 
@@ -134,8 +134,4 @@ def has_constant_default(column: Any) -> bool:
         return column.default in (bool, dict, float, int, list, str)
     if default_of(column) is not None:
         return True
-    return column.null and not _is_expression(column.db_default)
-
-
-def _is_expression(value: object) -> bool:
-    return hasattr(value, "resolve_expression")
+    return column.null and not hasattr(column.db_default, "resolve_expression")

@@ -36,9 +36,9 @@ class Rename(NamedTuple):
 
 
 class FieldHistory:
-    def __init__(self, loader: MigrationLoader) -> None:
-        self._loader = loader
-        graph: Any = loader.graph
+    def __init__(self, loader: MigrationLoader | None = None) -> None:
+        self._loader = loader or MigrationLoader(None, ignore_no_migrations=True)  # by default, asks no database
+        graph: Any = self._loader.graph
         keys = dict.fromkeys(key for leaf in graph.leaf_nodes() for key in graph.forwards_plan(leaf))
         operations = [(key, *each) for key in keys for each in _flat(graph.nodes[key].operations)]
         in_state = [(key, operation) for key, operation, only_state in operations if only_state]

@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
-from django.db.migrations.loader import MigrationLoader
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -278,7 +277,7 @@ class Search:
     @cached_property
     def _labels(self) -> dict[Label, list[Label]]:
         """Maps each field's label to all labels that it has had according to the migrations, including the current."""
-        history = FieldHistory(MigrationLoader(None, ignore_no_migrations=True))
+        history = FieldHistory()
         labels = [field.pattern.label for field in self._fields]
         return {label: [label, *(rename.old for rename in history.renames(label))] for label in labels}
 

@@ -42,17 +42,14 @@ def _cloned_models(model: Any) -> Iterator[Any]:
         if isinstance(field, models.ForeignObjectRel) and not field.one_to_one:
             name = str(field.get_accessor_name())
         if field.many_to_many:
-            is_cloned = _is_chosen(model, "m2m_fields", name) and _through(field)._meta.auto_created
+            relation: Any = field.remote_field if isinstance(field, models.ManyToManyField) else field
+            is_cloned = _is_chosen(model, "m2m_fields", name) and relation.through._meta.auto_created
         elif field.one_to_one:
             is_cloned = _is_chosen(model, "o2o_fields", name, by_default=field.concrete and field.editable)
         else:
             is_cloned = _is_chosen(model, "m2o_or_o2m_fields", name)
         if is_cloned:
             yield field.related_model
-
-
-def _through(field: Any) -> Any:
-    return field.remote_field.through if isinstance(field, models.ManyToManyField) else field.through
 
 
 def _is_chosen(model: Any, option: str, name: str, *, by_default: bool = False) -> bool:

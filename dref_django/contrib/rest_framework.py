@@ -58,9 +58,7 @@ class _ValueField(serializers.ModelField):
 
     def to_internal_value(self, data: Any) -> Any:
         is_form = is_html_input(getattr(self.root, "initial_data", None))
-        if not self._may_be_inexact(data, is_form=is_form):
-            return super().to_internal_value(data)
-        row = _instance_of(self.parent)
+        row = _instance_of(self.parent) if self._may_be_inexact(data, is_form=is_form) else None
         ref = getattr(row, self.model_field.name, None)
         if not isinstance(ref, RowRef):
             return super().to_internal_value(data)

@@ -15,7 +15,7 @@ from tests.support.servers import PostgresServer
 
 pytestmark = pytest.mark.trial
 
-SECTION = (ROOT / "docs/operations/postgres.md").read_text().partition("## Many workers")[2].partition("\n## ")[0]
+SECTION = (ROOT / "docs/operations/postgres.md").read_text().partition("## Many workers")[2].partition("\n##")[0]
 SETTINGS = """
 SECRET_KEY = "secret"
 ALLOWED_HOSTS = ["testserver"]

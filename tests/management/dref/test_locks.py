@@ -59,7 +59,7 @@ def test_locks_names_the_code() -> None:
         (record,) = dref("locks", "--json").records
         table = dref("locks").out
     assert (record["function"], record["file"], record["renewing"]) == ("test_locks_names_the_code", __file__, True)
-    assert f"test_locks_names_the_code  management/test_locks.py:{record['line']}" in table
+    assert f"test_locks_names_the_code  dref/test_locks.py:{record['line']}" in table
     assert "renewing" in table
 
 

@@ -147,6 +147,18 @@ def test_forked_child_commits_while_its_parent_holds_the_lock():
     assert names("pg") == ["child"]
 
 
+def test_savepoint_that_reuses_the_id_of_a_rolled_back_one_rolls_back(lose):
+    with transaction.atomic(), lock("earlier", ttl=3000):
+        transaction.clean_savepoints()
+        transaction.savepoint_rollback(connections["default"].savepoint())
+        transaction.clean_savepoints()
+        with pytest.raises(LockLost), lock("a", ttl=300), transaction.atomic():  # noqa: PT012
+            Order.objects.create(name="billed")
+            lose()
+        assert names() == []
+        transaction.set_rollback(True)
+
+
 def test_savepoint_that_is_released_by_hand_rolls_back(lose):
     with transaction.atomic():
         with pytest.raises(LockLost), lock("a", ttl=300):  # noqa: PT012

@@ -25,6 +25,8 @@ def test_processes_share_the_counter_and_the_lock_but_tests_do_not(chrome, proje
         page.wait_for_text("p", "Tea: 3 likes")
         in_the_shell(project, "Product.objects.update(name='Milk')")
         page.wait_for_text("p", "Milk: 3 likes")
+        in_the_shell(project, "Product.objects.create(name='Coffee').likes.increment()")
+        page.wait_for_text("p:last-of-type", "Coffee: 1 likes")
 
     (example,) = re.findall(r"^from dref_django import lock\n.*?(?=^```)", ADDITIONS, re.DOTALL | re.MULTILINE)
     project.write(project.directory / "hold.py", example, append=False)
@@ -42,7 +44,7 @@ def test_a_row_appears_and_its_column_follows(chrome, project):
     project.write(project.directory / "shop/settings.py", "del DREF_BACKEND\n", append=True)
     project.write(project.directory / "shop/urls.py", "urlpatterns.pop()\n", append=True)
     template = project.directory / "shop/templates/shop/product_list.html"
-    template.write_text(re.sub(r"{% dref product\.\w+ %}", "", template.read_text()) + block)
+    template.write_text(re.sub(r"{% (dref product|dref_block |enddref_block).*?%}", "", template.read_text()) + block)
     project.run("python manage.py runserver")
     with chrome.page() as page:
         page.open(project.servers[0].url)

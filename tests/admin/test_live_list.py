@@ -124,4 +124,5 @@ def test_note_is_translated_and_our_files_have_the_nonce(register, rf, admin_use
     with translation.override("de"):
         html = register().changelist_view(request).render().text
     assert "pausiert" in html
+    assert "Server nicht erreichbar" in html
     assert len(re.findall(r'admin-live-list\.\w+" nonce="n0nce"', html)) == 2

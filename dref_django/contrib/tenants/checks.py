@@ -74,7 +74,7 @@ def check_public_values() -> list[checks.CheckMessage]:
         with suppress(DRefError, ImproperlyConfigured):  # the checks of the backend report these
             if field.pattern.has_schemas and (prefix := _unread_prefix(field)) is not None:
                 text = f"Values of {field} are stored under {label(prefix)!r}, but no public table has its rows."
-                # docs: `--deploy`: values of tenants' rows are stored under `public/`, by a release before 0.9.2
+                # docs: `--deploy`: values of tenants' rows are stored under `public/`
                 messages.append(checks.Warning(text, hint=_HINT, id="dref.W123"))
     return messages
 

@@ -51,6 +51,14 @@ def test_value_that_is_stored_already_is_no_conflict(article, name, entry, mine)
     assert getattr(article, name).get() == mine
 
 
+def test_conflict_can_be_answered_with_the_first_value(article):
+    page = opened()
+    article.label.set("theirs")
+    form = submitted(submitted(page, label="mine"), label="first")
+    form.save()
+    assert (article.label.get(), form.changed_data) == ("first", ["label"])
+
+
 def test_same_data_is_rejected_again(article):
     """As after a double click: only the page with the error may replace the value."""
     page = opened()

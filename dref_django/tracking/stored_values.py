@@ -40,6 +40,11 @@ def is_unchanged(row: Model, attname: str) -> bool:
     return stored[attname] is now or (stored[attname] == now) is True  # an array compares its items
 
 
+def confirm(row: Model, attname: str) -> None:
+    """Records that a query has found the instance's value of a column in the database."""
+    setattr(row._state, _STATE, {**of(row), attname: _snapshot(getattr(row, attname))})
+
+
 @cache
 def _fields(model: type[Model]) -> dict[str, str]:
     """Maps the `attname` of each remembered column to its field's name."""

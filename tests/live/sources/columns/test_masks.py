@@ -120,3 +120,14 @@ def test_value_that_has_reached_the_database_in_another_way_stays_live(ticket):
     ticket.save()
     assert is_live("{% dref t.stock %}", ticket)
     assert is_live("{% dref t.stock %}", Ticket.objects.only("note").get())
+
+
+def test_only_the_first_tag_on_a_refreshed_column_makes_a_query(ticket):
+    Ticket.objects.update(stock=3)
+    ticket.refresh_from_db()
+    assert is_live("{% dref t.stock %}", ticket)
+    with no_queries():
+        assert is_live("{% dref t.stock %}", ticket)
+    ticket.stock = 99
+    assert not is_live("{% dref t.stock %}", ticket)
+    assert not is_live("{% dref t.stock %}", ticket)

@@ -87,6 +87,7 @@ def programs_of_three(pairs, rng):
 
 
 @pytest.mark.trial
+@pytest.mark.timeout(7200 if THOROUGH else 1200)  # on an idle core, all programs take 16 minutes
 @pytest.mark.parametrize(
     ("pair", "share"),
     [  # the slower backends get a sample

@@ -21,6 +21,7 @@ from tests.backends.redis.conftest import command
 from tests.faults.time_limits import time_limit
 from tests.management.conftest import dref
 from tests.support.kinds import installed, make
+from tests.support.own_logs import own_logs  # noqa: F401
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.rewriting import rewriting

@@ -9,6 +9,7 @@ from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
 TITLE = re.compile(r'<th scope="row">([^<]*)')
+RANKED = re.compile(r'<li id="rank-of-\d+">([^<]*)')
 ROW = r'<th scope="row">{}<.*</th>\s*<td><dref-value[^>]*>(\d+)</dref-value></td>'
 
 
@@ -22,6 +23,6 @@ def test_articles_show_what_another_process_counted_and_are_sorted_by_the_mirror
             here.post("42/read/")
         here.post("42/like/")
         chosen = "Queues in Delft"
-        wait_until(lambda: TITLE.findall(there.load())[0] == chosen, "the liked article on top", PATIENCE)
+        wait_until(lambda: RANKED.findall(there.load())[0] == chosen, "the liked article on top", PATIENCE)
         (views,) = re.findall(ROW.format(chosen), there.load())
         assert views == "3"

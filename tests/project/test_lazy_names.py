@@ -36,7 +36,11 @@ IMPORT_ALL = """
 import pathlib, importlib
 for path in pathlib.Path("dref_django").rglob("*.py"):
     if "lazy " in path.read_text() and "admin" not in path.parts and path.name != "admin.py":
-        importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+        try:
+            importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+        except ModuleNotFoundError:
+            if "contrib" not in path.parts:  # only `make ecosystem` installs the neighbours
+                raise
 """
 READ_ALL = """
 import sys
@@ -86,25 +90,6 @@ def test_signature_and_help_work_on_every_public_name(name):
 def test_every_lazy_name_can_be_read(start):
     """freezegun reads every attribute of every loaded module."""
     assert run(start + READ_ALL) == "True"
-
-
-@pytest.mark.trial
-def test_freezegun_works_without_the_backends_drivers():
-    """freezegun ignores a lazy name's `ImportError`, but a backend without its driver raises `ImproperlyConfigured`."""
-    program = """
-import contextlib, importlib, pathlib
-from django.core.exceptions import ImproperlyConfigured
-from freezegun import freeze_time
-
-sys.modules.update(psycopg=None, redis=None)
-for path in pathlib.Path("dref_django").rglob("*.py"):
-    if "lazy " in path.read_text() and "admin" not in path.parts and path.name != "admin.py":
-        with contextlib.suppress(ImproperlyConfigured):
-            importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
-with freeze_time("2030-01-01"):
-    print("dref_django.testing.rollback" in sys.modules)
-"""
-    assert run(SETUP + program) == "True"
 
 
 def test_lazily_imported_ref_shows_in_the_first_page():

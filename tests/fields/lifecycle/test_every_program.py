@@ -12,7 +12,8 @@ import pytest
 
 from tests.fields.lifecycle.programs.comparison import Comparison
 from tests.fields.lifecycle.programs.steps import APPS, WithColumns, WithRefs
-from tests.support.effort import IN_CI, THOROUGH, repeats
+from tests.support.costly_repeats import simulates_in_full
+from tests.support.effort import THOROUGH, repeats
 
 pytestmark = pytest.mark.django_db(databases=["default", "pg"], transaction=True, available_apps=["dref_django"])
 
@@ -105,7 +106,7 @@ def test_programs_of_up_to_three_steps(run, share, record_property):
     tried = pairs if share == 1 or THOROUGH else rng.sample(pairs, len(pairs) // 20)
     ended = {pair for pair in tried if not run(pair)}
     programs = programs_of_three(dict.fromkeys(pair for pair in pairs if pair not in ended), rng)
-    programs = rng.sample(programs, round(len(programs) * (share if IN_CI else share / 5)))
+    programs = rng.sample(programs, round(len(programs) * (share if simulates_in_full("programs") else share / 5)))
     for steps in programs:
         run(steps)
     record_property("programs", [len(STEPS), len(tried), len(programs)])

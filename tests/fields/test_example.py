@@ -19,10 +19,12 @@ def test_articles_show_what_another_process_counted_and_are_sorted_by_the_mirror
         here, there = (Visitor(f"{address}articles/") for address in demo.addresses)
         titles = TITLE.findall(here.load())
         assert len(titles) == 8
+        chosen = titles[7]
+        (before,) = re.findall(ROW.format(chosen), there.load())
+        assert RANKED.findall(there.load())[0] != chosen
         for _ in range(3):
-            here.post("42/read/")
-        here.post("42/like/")
-        chosen = "Queues in Delft"
+            here.post("8/read/")
+        here.post("8/like/")
         wait_until(lambda: RANKED.findall(there.load())[0] == chosen, "the liked article on top", PATIENCE)
         (views,) = re.findall(ROW.format(chosen), there.load())
-        assert views == "3"
+        assert int(views) == int(before) + 3

@@ -1,7 +1,8 @@
 """A pytest plugin that marks the repeats of a feature's test on further backends, which `make matrix` runs.
 
 A test is such a repeat if one of its parameters names a backend in `FURTHER`, and the same function also runs on memory
-or Redis. So a test that is written for PostgreSQL or raft alone stays in `make test`.
+or Redis. So a test that is written for PostgreSQL or raft alone stays in `make test`. The repeats of a trial stay in
+`make trials`.
 
 It also marks the tests on a cluster as `posix`.
 """
@@ -18,6 +19,8 @@ ABOUT_BACKENDS = [
     Path(__file__).parents[1] / folder for folder in ("backends", "faults/locks", "releases", "testing/conformance")
 ]
 """In these folders the backend is what is tested, so that nothing is a repeat."""
+IS_REPEAT = pytest.StashKey[bool]()
+"""Also true for the repeats of a trial."""
 
 
 def words_of(item):
@@ -42,14 +45,13 @@ def function_of(item):
 @pytest.hookimpl(tryfirst=True)  # before `-m` and `-k` choose
 def pytest_collection_modifyitems(items):
     kinds = {item: kinds_of(item) for item in items}
-    on_first = {
-        function_of(item)
-        for item in items
-        if kinds[item] and kinds[item] <= FIRST and not item.get_closest_marker("trial")
-    }
+    first = [item for item in items if kinds[item] and kinds[item] <= FIRST]
+    on_first = {function_of(item) for item in first}
+    in_make_test = {function_of(item) for item in first if not item.get_closest_marker("trial")}
     for item in items:
-        is_repeat = kinds[item] & FURTHER and function_of(item) in on_first
-        if is_repeat and not any(item.path.is_relative_to(folder) for folder in ABOUT_BACKENDS):
+        is_repeat = bool(kinds[item] & FURTHER) and function_of(item) in on_first
+        item.stash[IS_REPEAT] = is_repeat and not any(item.path.is_relative_to(folder) for folder in ABOUT_BACKENDS)
+        if item.stash[IS_REPEAT] and function_of(item) in in_make_test:
             item.add_marker("matrix")
         if kinds[item] & CLUSTERS:
             item.add_marker("posix")

@@ -104,8 +104,7 @@ async def test_processes_that_start_before_migrate_need_no_restart(make_backend,
         database.sql(in_place("postgres_0012.sql"))
         for each in (writer, watcher):
             each.facts()  # any new connection finds the registry
-        await assert_heard(writer, listening, "n")
-        await until(lambda: watch_keys.EVERYTHING not in keys(database))
+        await until(lambda: keys(database) and watch_keys.EVERYTHING not in keys(database))  # at its next heartbeat
         await assert_heard(writer, listening, "n")
         assert not is_announced(writer, database.url, "other")
         assert listening.heard.downs == []

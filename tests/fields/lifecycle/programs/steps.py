@@ -33,6 +33,12 @@ class WithColumns(Item):
     stock = models.IntegerField(default=3)
     credits = models.IntegerField(default=20)
 
+    def save(self, **options):
+        key = self.pk
+        super().save(**options)
+        if key is not None:  # on MySQL, Django replaces a negative key with a huge one
+            self.pk = key
+
 
 class WithRefs(Item):
     stock = DRefCounterField(default=3)
@@ -145,13 +151,20 @@ class Side:
     def save_title(self):
         self.row.save(using=self.database, update_fields=["title"])
 
+    def end_if_no_key_returns(self):
+        """On MySQL, a row of columns gets no key from `bulk_create()`. Ours gets one, or an upsert is refused."""
+        if self.row.pk is None and not connections[self.database].features.can_return_rows_from_bulk_insert:
+            raise Ended
+
     def bulk_create(self):
+        self.end_if_no_key_returns()
         self.rows.bulk_create([self.row])
 
     def force_insert(self):
         self.row.save(using=self.database, force_insert=True)
 
     def upsert(self):
+        self.end_if_no_key_returns()
         self.assign()
         unique = ["pk"] if connections[self.database].features.supports_update_conflicts_with_target else None
         self.rows.bulk_create([self.row], update_conflicts=True, update_fields=["title", *FIELDS], unique_fields=unique)
